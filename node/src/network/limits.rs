@@ -22,5 +22,7 @@ pub(crate) const CONNTRACK_RETRY: Duration = Duration::from_secs(30);
 pub(crate) const CONNTRACK_REMOVED_PORTS: usize = 4096;
 /// `conntrack` processes that run at once for an unreachable node, to finish before clients repeat their SYNs.
 pub(crate) const CONNTRACK_PROCESSES: usize = 4;
+/// Delay before the conntrack entries of unanswered SYNs to a removed endpoint are deleted. Its pod may still answer.
+pub(crate) const CONNTRACK_HANDSHAKE_DELAY: Duration = Duration::from_millis(500);
 /// How long a sandbox waits for one that began without a quorum. A hung one must not block the other pods.
 pub(crate) const CURSOR_WAIT: Duration = Duration::from_secs(5);

@@ -5,7 +5,7 @@
 //! before a frontend existed, are found by comparing the conntrack table with the model ([`stale_flows`]). So are those
 //! that a failure of `conntrack` left.
 //!
-//! Of TCP's entries, only those of unanswered SYNs to unreachable endpoints are deleted.
+//! Of TCP's entries, only those of unanswered SYNs to unreachable endpoints are deleted here, because that is urgent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -13,6 +13,7 @@ mod settings;
 pub mod model;
 
 pub(crate) mod connections;
+mod handshakes;
 pub(crate) mod health;
 mod host;
 mod host_monitor;
@@ -71,6 +72,8 @@ pub(crate) async fn run_reporting(
         let (in_use, listed) = watch::channel(None);
         let node_name = settings.borrow().node_name.clone();
         let publisher = ports_in_use::publish(host.client.clone(), host.nodes.clone(), node_name, family, listed);
+        let endpoints = watch::Sender::new(handshakes::Endpoints::default());
+        let sweeper = handshakes::sweep(family, endpoints.clone());
         let proxy = Proxy {
             family,
             monitor,
@@ -83,9 +86,10 @@ pub(crate) async fn run_reporting(
             table: Table::Unknown,
             unreachable_at_start: host.unreachable.clone(),
             cleaner: Cleaner::default(),
+            endpoints,
             hashed_affinities: 0,
         };
-        futures::future::join3(proxy.run(readiness.clone()), server, publisher)
+        futures::future::join4(proxy.run(readiness.clone()), server, publisher, sweeper)
     };
     let cidr = settings.borrow().cluster_cidr.clone();
     futures::future::join_all(families(&cidr).into_iter().map(serve)).await;
@@ -120,6 +124,7 @@ struct Proxy {
     /// Is never marked as seen, so it tells whether any endpoint has been unreachable.
     unreachable_at_start: watch::Receiver<Unreachable>,
     cleaner: Cleaner,
+    endpoints: watch::Sender<handshakes::Endpoints>,
     /// See [`ruleset::hashed_affinities`].
     hashed_affinities: usize,
 }
@@ -213,6 +218,7 @@ impl Proxy {
             Table::Loaded(_, loaded) => self.cleaner.clean(self.family, loaded, &wanted).await,
             Table::Unknown | Table::Adopted => self.cleaner.clean(self.family, &Model::new(), &wanted).await,
         }
+        self.endpoints.send_modify(|endpoints| endpoints.update(&wanted));
         self.table = Table::Loaded(Box::new(settings), wanted);
         self.publish_health(checks);
         Ok(())

@@ -521,6 +521,40 @@ fn unreachable_endpoint_loses_its_rules_udp_flows_and_handshakes() {
 }
 
 #[test]
+fn removed_tcp_endpoint_loses_only_its_unanswered_handshakes() {
+    alone(|| async {
+        let mut tcp_service = service(60);
+        tcp_service.spec.as_mut().expect("spec").ports.as_mut().expect("ports")[0].protocol = Some("TCP".into());
+        let tcp_slice = |addresses: &[&str]| {
+            let mut slice = slice(addresses);
+            slice.ports.as_mut().expect("ports")[0].protocol = Some("TCP".into());
+            slice
+        };
+        let world = World::new();
+        world.services.replace(vec![tcp_service]);
+        world.slices.replace(vec![tcp_slice(&["10.244.8.2", "10.244.9.2"])]);
+        world.start();
+        until_listed("loaded", |text| text.contains("10.244.8.2")).await;
+
+        let entries =
+            [(1001, "SYN_SENT", "10.244.8.2"), (1002, "ESTABLISHED", "10.244.8.2"), (1003, "SYN_SENT", "10.244.9.2")];
+        for (port, state, endpoint) in entries {
+            sh(&format!(
+                "conntrack -I -p tcp --state {state} -s 192.0.2.9 -d 10.96.0.5 --sport {port} --dport 53 -t 600 \
+                 -r {endpoint} -q 192.0.2.9 --reply-port-src 53 --reply-port-dst {port}"
+            ))
+            .await;
+        }
+
+        world.slices.apply(tcp_slice(&["10.244.9.2"]));
+        eventually(async || !sh("conntrack -L").await.contains("sport=1001")).await;
+        let flows = sh("conntrack -L").await;
+        assert!(flows.contains("sport=1002") && flows.contains("sport=1003"), "{flows}");
+        world.stop().await;
+    });
+}
+
+#[test]
 fn adopted_table_follows_failed_paths_without_a_server() {
     alone(|| async {
         let world = World::new();
