@@ -25,7 +25,8 @@ pub struct Stale {
     pub endpoint: Option<IpAddr>,
 }
 
-/// A tracked connection.
+/// A tracked connection, without its client.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub struct Flow {
     pub to: IpAddr,
     pub port: u16,
@@ -128,22 +129,46 @@ impl Conntrack {
         }
     }
 
-    /// Deletes the entries of unanswered TCP SYNs that were translated to one of `endpoints`. A failure is not retried,
-    /// because the clients would have given up by then.
-    pub async fn forget_handshakes(&self, family: Family, endpoints: &BTreeSet<IpAddr>) -> Result<(), ProgramError> {
-        let filter = ["-p", "tcp", "--state", "SYN_SENT", "-f", family.choose("ipv4", "ipv6")];
-        // Each deletion scans the whole table, and most endpoints have no such entry.
-        let args = [["-L"].as_slice(), filter.as_slice()].concat();
+    /// The flows that have an unanswered TCP SYN.
+    pub async fn list_handshakes(&self, family: Family) -> Result<BTreeSet<Flow>, ProgramError> {
+        let args = handshake_args("-L", family);
         let listing = program::read_all(&self.program, &args, None, limits::PROGRAM, limits::PROXY_CONNECTIONS).await?;
+        Ok(listing.lines().filter_map(Flow::parse).collect())
+    }
+
+    /// Deletes the entries of unanswered TCP SYNs of exactly these `flows`.
+    pub async fn forget_handshakes(&self, family: Family, flows: &BTreeSet<Flow>) -> Result<(), ProgramError> {
+        for flow in flows {
+            let filter = [
+                ("--orig-dst", flow.to.to_string()),
+                ("--orig-port-dst", flow.port.to_string()),
+                ("--reply-src", flow.reply_source.address.to_string()),
+                ("--reply-port-src", flow.reply_source.port.to_string()),
+            ];
+            self.delete_handshakes(family, filter.to_vec()).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the entries of unanswered TCP SYNs to `endpoints`, for all frontends at once.
+    pub async fn forget_handshakes_with(
+        &self,
+        family: Family,
+        endpoints: &BTreeSet<IpAddr>,
+    ) -> Result<(), ProgramError> {
+        // Each deletion scans the whole table, and most endpoints have no such entry.
         let mut affected = BTreeSet::new();
-        for flow in listing.lines().filter_map(Flow::parse) {
+        for flow in self.list_handshakes(family).await? {
             if flow.reply_source.address != flow.to && endpoints.contains(&flow.reply_source.address) {
                 affected.insert(flow.reply_source.address);
             }
         }
 
         for batch in Vec::from_iter(affected).chunks(CONNTRACK_PROCESSES) {
-            let deletions: Vec<_> = batch.iter().map(|endpoint| self.delete(&filter, *endpoint)).collect();
+            let mut deletions = Vec::new();
+            for endpoint in batch {
+                deletions.push(self.delete_handshakes(family, vec![("--reply-src", endpoint.to_string())]));
+            }
             for result in join_all(deletions).await {
                 result?;
             }
@@ -151,9 +176,11 @@ impl Conntrack {
         Ok(())
     }
 
-    async fn delete(&self, filter: &[&str], endpoint: IpAddr) -> Result<(), ProgramError> {
-        let endpoint = endpoint.to_string();
-        let args = [["-D", "--reply-src", endpoint.as_str()].as_slice(), filter].concat();
+    async fn delete_handshakes(&self, family: Family, filter: Vec<(&'static str, String)>) -> Result<(), ProgramError> {
+        let mut args = handshake_args("-D", family);
+        for (option, value) in &filter {
+            args.extend([*option, value.as_str()]);
+        }
         match program::run(&self.program, &args, None, limits::PROGRAM).await {
             Err(error) if !has_matched_nothing(&error) => Err(error),
             _ => Ok(()),
@@ -175,6 +202,10 @@ impl Conntrack {
         self.program = program.to_owned();
         self.retry_at = self.retry_at.map(|_| clock::now());
     }
+}
+
+fn handshake_args(command: &str, family: Family) -> Vec<&str> {
+    vec![command, "-p", "tcp", "--state", "SYN_SENT", "-f", family.choose("ipv4", "ipv6")]
 }
 
 /// The exit status of a deletion is also 1 if nothing matched.

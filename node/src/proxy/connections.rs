@@ -26,40 +26,20 @@ pub(super) struct Cleaner {
     removed: Model,
     /// The unreachable endpoints whose handshakes were redirected.
     redirected: Unreachable,
-    /// The endpoints that a frontend kept while they were unreachable, for lack of others, and still has. A path that
-    /// recovers removes none, because its node may have rebooted and lost the pod.
-    last_resorts: BTreeSet<(Front, IpAddr)>,
 }
 
 impl Cleaner {
     /// Lets the retransmission of each SYN that went to a newly `unreachable` endpoint get another one. Established
     /// connections stay, because the path may come back.
-    ///
-    /// An endpoint that stays in the `loaded` rules collects more entries, so this is repeated when it leaves them.
-    /// Otherwise new connections that reuse one of those source ports would go to it for two more minutes.
-    pub async fn redirect_handshakes(&mut self, family: Family, unreachable: &Unreachable, loaded: &Model) {
+    pub async fn redirect_handshakes(&mut self, family: Family, unreachable: &Unreachable) {
         let mut dead = &unreachable.addresses - &self.redirected.addresses;
         dead.retain(|address| Family::of(*address) == family);
         self.redirected.clone_from(unreachable);
-        dead.extend(self.update_last_resorts(unreachable, loaded));
         if !dead.is_empty()
-            && let Err(error) = self.conntrack.forget_handshakes(family, &dead).await
+            && let Err(error) = self.conntrack.forget_handshakes_with(family, &dead).await
         {
             tracing::warn!(error = %Chain(&error), "connections that were opening to an unreachable node will time out");
         }
-    }
-
-    /// Returns those that have left the rules.
-    fn update_last_resorts(&mut self, unreachable: &Unreachable, loaded: &Model) -> Vec<IpAddr> {
-        let before = std::mem::take(&mut self.last_resorts);
-        for (front, route) in loaded.iter().filter(|(_, route)| route.protocol == Protocol::Tcp) {
-            for back in route.backs.iter().chain(route.inside.iter().flatten()) {
-                if unreachable.contains(back.address) || before.contains(&(*front, back.address)) {
-                    self.last_resorts.insert((*front, back.address));
-                }
-            }
-        }
-        before.difference(&self.last_resorts).map(|(_, address)| *address).collect()
     }
 
     /// Deletes what is stale once the rules of `after` have replaced those of `before`, which is empty if they are
@@ -240,30 +220,6 @@ mod tests {
             assert!(!flow_survives(&[first, second]).await, "a failed deletion");
             assert!(!flow_survives(&[first, None, None]).await, "a deleted Service, and a failed retry");
             assert!(flow_survives(&[first, None, first]).await, "the endpoint came back");
-        });
-    }
-
-    #[test]
-    fn handshakes_with_an_unreachable_last_endpoint_are_deleted_when_it_is_replaced() {
-        alone(|| async {
-            let model = |last: u8| {
-                let front = Front::Address(IpAddr::from([10, 96, 0, 5]), Protocol::Tcp, 80);
-                let backs = vec![Back { address: endpoint(last), port: 80 }];
-                Model::from([(front, PortRoute { protocol: Protocol::Tcp, backs, ..route(&[]) })])
-            };
-            let broken = Unreachable { addresses: [endpoint(1)].into() };
-            for later in [broken.clone(), Unreachable::default()] {
-                let mut cleaner = Cleaner::default();
-                cleaner.redirect_handshakes(Family::V4, &broken, &model(1)).await;
-                sh("conntrack -I -p tcp --state SYN_SENT -s 192.0.2.9 -d 10.96.0.5 --sport 1000 --dport 80 -t 600 \
-                    -r 10.244.0.1 -q 192.0.2.9 --reply-port-src 80 --reply-port-dst 1000")
-                .await;
-                cleaner.redirect_handshakes(Family::V4, &later, &model(1)).await;
-                assert!(sh("conntrack -L").await.contains("SYN_SENT"));
-
-                cleaner.redirect_handshakes(Family::V4, &later, &model(2)).await;
-                assert!(!sh("conntrack -L").await.contains("SYN_SENT"));
-            }
         });
     }
 

@@ -73,7 +73,7 @@ pub(crate) async fn run_reporting(
         let node_name = settings.borrow().node_name.clone();
         let publisher = ports_in_use::publish(host.client.clone(), host.nodes.clone(), node_name, family, listed);
         let endpoints = watch::Sender::new(handshakes::Endpoints::default());
-        let sweeper = handshakes::sweep(family, endpoints.clone());
+        let sweeper = handshakes::run(family, endpoints.clone());
         let proxy = Proxy {
             family,
             monitor,
@@ -213,12 +213,12 @@ impl Proxy {
             nft::load(text).await?;
             self.warn_of_hashed_affinities(&wanted);
         }
-        self.cleaner.redirect_handshakes(self.family, self.monitor.unreachable(), &wanted).await;
+        self.cleaner.redirect_handshakes(self.family, self.monitor.unreachable()).await;
         match &self.table {
             Table::Loaded(_, loaded) => self.cleaner.clean(self.family, loaded, &wanted).await,
             Table::Unknown | Table::Adopted => self.cleaner.clean(self.family, &Model::new(), &wanted).await,
         }
-        self.endpoints.send_modify(|endpoints| endpoints.update(&wanted));
+        self.endpoints.send_modify(|endpoints| endpoints.update(&wanted, self.monitor.unreachable()));
         self.table = Table::Loaded(Box::new(settings), wanted);
         self.publish_health(checks);
         Ok(())
