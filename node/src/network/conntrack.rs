@@ -15,6 +15,9 @@ use super::local_addresses;
 use crate::limits;
 use crate::program::{self, ProgramError};
 
+/// Options of `conntrack` and their values.
+type Filter = Vec<(&'static str, String)>;
+
 /// A filter for stale UDP conntrack entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Stale {
@@ -138,16 +141,16 @@ impl Conntrack {
 
     /// Deletes the entries of unanswered TCP SYNs of exactly these `flows`.
     pub async fn forget_handshakes(&self, family: Family, flows: &BTreeSet<Flow>) -> Result<(), ProgramError> {
+        let mut filters = Vec::new();
         for flow in flows {
-            let filter = [
+            filters.push(vec![
                 ("--orig-dst", flow.to.to_string()),
                 ("--orig-port-dst", flow.port.to_string()),
                 ("--reply-src", flow.reply_source.address.to_string()),
                 ("--reply-port-src", flow.reply_source.port.to_string()),
-            ];
-            self.delete_handshakes(family, filter.to_vec()).await?;
+            ]);
         }
-        Ok(())
+        self.delete_in_batches(family, &filters).await
     }
 
     /// Deletes the entries of unanswered TCP SYNs to `endpoints`, for all frontends at once.
@@ -163,12 +166,14 @@ impl Conntrack {
                 affected.insert(flow.reply_source.address);
             }
         }
+        let filters: Vec<Filter> =
+            affected.iter().map(|endpoint| vec![("--reply-src", endpoint.to_string())]).collect();
+        self.delete_in_batches(family, &filters).await
+    }
 
-        for batch in Vec::from_iter(affected).chunks(CONNTRACK_PROCESSES) {
-            let mut deletions = Vec::new();
-            for endpoint in batch {
-                deletions.push(self.delete_handshakes(family, vec![("--reply-src", endpoint.to_string())]));
-            }
+    async fn delete_in_batches(&self, family: Family, filters: &[Filter]) -> Result<(), ProgramError> {
+        for batch in filters.chunks(CONNTRACK_PROCESSES) {
+            let deletions: Vec<_> = batch.iter().map(|filter| self.delete_handshakes(family, filter)).collect();
             for result in join_all(deletions).await {
                 result?;
             }
@@ -176,9 +181,9 @@ impl Conntrack {
         Ok(())
     }
 
-    async fn delete_handshakes(&self, family: Family, filter: Vec<(&'static str, String)>) -> Result<(), ProgramError> {
+    async fn delete_handshakes(&self, family: Family, filter: &Filter) -> Result<(), ProgramError> {
         let mut args = handshake_args("-D", family);
-        for (option, value) in &filter {
+        for (option, value) in filter {
             args.extend([*option, value.as_str()]);
         }
         match program::run(&self.program, &args, None, limits::PROGRAM).await {

@@ -18,7 +18,7 @@ pub(crate) const SYSTEMD_QUERY: Duration = Duration::from_secs(5);
 pub(crate) const PORTS_IN_USE: usize = 256;
 /// Longest backoff after `conntrack` failed. Until a retry succeeds, a UDP client may be sent to a removed pod.
 pub(crate) const CONNTRACK_RETRY: Duration = Duration::from_secs(30);
-/// Removed UDP ports whose conntrack entries wait for such a retry. The entries of further ones stay until they are idle.
+/// Removed ports whose conntrack entries wait for such a retry. The entries of further ones stay until they are idle.
 pub(crate) const CONNTRACK_REMOVED_PORTS: usize = 4096;
 /// `conntrack` processes that run at once for an unreachable node, to finish before clients repeat their SYNs.
 pub(crate) const CONNTRACK_PROCESSES: usize = 4;

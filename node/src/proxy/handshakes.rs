@@ -6,6 +6,7 @@
 //! Endpoints are removed often, and a large table is slow to list, so changes of the rules do not wait for this.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use pintle_api::family::Family;
@@ -17,7 +18,8 @@ use tokio::sync::watch;
 use super::model::{Back, Front, Model, Protocol};
 use crate::limits::{PROXY_VERIFY_MAX, PROXY_VERIFY_SHARE};
 use crate::network::conntrack::{Conntrack, Flow};
-use crate::network::limits::{CONNTRACK_HANDSHAKE_DELAY, CONNTRACK_RETRY};
+use crate::network::limits::{CONNTRACK_HANDSHAKE_DELAY, CONNTRACK_REMOVED_PORTS, CONNTRACK_RETRY};
+use crate::network::local_addresses;
 use crate::program::ProgramError;
 
 /// The endpoints of each TCP frontend.
@@ -36,6 +38,9 @@ enum Due {
 #[derive(Default)]
 pub(super) struct Endpoints {
     routes: Arc<Routes>,
+    /// The frontends that wait for a sweep after their removal. Something else may serve their addresses now, as the
+    /// agent does for DNS.
+    removed: BTreeSet<Front>,
     /// The endpoints that a frontend kept while they were unreachable, for lack of others, and still has. They collect
     /// many entries. A path that recovers removes none, because its node may have rebooted and lost the pod.
     last_resorts: BTreeSet<(Front, Back)>,
@@ -60,6 +65,11 @@ impl Endpoints {
             routes.insert(*front, backs);
         }
 
+        let removed: BTreeSet<Front> =
+            self.routes.keys().filter(|front| !routes.contains_key(front)).copied().collect();
+        if !removed.is_empty() {
+            self.request_sweep_with(removed);
+        }
         if !self.last_resorts.is_subset(&last_resorts) {
             self.request_sweep(Due::Now);
         }
@@ -70,14 +80,37 @@ impl Endpoints {
     fn request_sweep(&mut self, due: Due) {
         self.due = self.due.max(due);
     }
+
+    fn request_sweep_with(&mut self, removed: BTreeSet<Front>) {
+        let room = CONNTRACK_REMOVED_PORTS.saturating_sub(self.removed.len());
+        self.removed.extend(removed.into_iter().take(room));
+        self.request_sweep(Due::AfterPause);
+    }
 }
 
-/// Whether `flow` was translated to an endpoint that its frontend no longer has.
-fn is_stale(flow: &Flow, routes: &Routes) -> bool {
-    let by_address = routes.get(&Front::Address(flow.to, Protocol::Tcp, flow.port));
-    let Some(backs) = by_address.or(routes.get(&Front::Node(Protocol::Tcp, flow.port))) else { return false };
+#[derive(Debug, thiserror::Error)]
+enum SweepError {
+    #[error(transparent)]
+    Conntrack(#[from] ProgramError),
+    #[error("cannot list the node's addresses")]
+    Addresses(#[from] std::io::Error),
+}
+
+/// Whether `flow` was translated to an endpoint that its frontend no longer has. `local` has the node's addresses.
+fn is_stale(flow: &Flow, routes: &Routes, removed: &BTreeSet<Front>, local: &BTreeSet<IpAddr>) -> bool {
     let destination = Back { address: flow.to, port: flow.port };
-    flow.reply_source != destination && !backs.contains(&flow.reply_source)
+    if flow.reply_source == destination {
+        return false;
+    }
+
+    let mut fronts = vec![Front::Address(flow.to, Protocol::Tcp, flow.port)];
+    if local.contains(&flow.to) && !flow.to.is_loopback() {
+        fronts.push(Front::Node(Protocol::Tcp, flow.port));
+    }
+    match fronts.iter().find_map(|front| routes.get(front)) {
+        Some(backs) => !backs.contains(&flow.reply_source),
+        None => fronts.iter().any(|front| removed.contains(front)),
+    }
 }
 
 /// Runs until dropped.
@@ -92,7 +125,7 @@ pub(super) async fn run(family: Family, endpoints: watch::Sender<Endpoints>) {
         let mut pause = (busy * PROXY_VERIFY_SHARE).min(PROXY_VERIFY_MAX);
         if let Err(error) = &result {
             if !is_failing {
-                tracing::warn!(error = %Chain(error), "a few new connections may go to removed endpoints, will retry");
+                tracing::warn!(error = %Chain(error), "cannot delete stale conntrack entries of TCP endpoints");
             }
             pause = pause.max(CONNTRACK_RETRY);
         }
@@ -105,27 +138,43 @@ pub(super) async fn run(family: Family, endpoints: watch::Sender<Endpoints>) {
     }
 }
 
-/// A sweep that fails stays due.
-async fn sweep(
+/// A sweep that fails stays due, unless `conntrack` is not installed.
+async fn sweep(conntrack: &Conntrack, family: Family, endpoints: &watch::Sender<Endpoints>) -> Result<(), SweepError> {
+    let mut removed = BTreeSet::new();
+    endpoints.send_modify(|endpoints| {
+        endpoints.due = Due::Never;
+        removed.append(&mut endpoints.removed);
+    });
+
+    let result = delete_stale(conntrack, family, endpoints, &removed).await;
+    match &result {
+        Ok(()) => (),
+        Err(SweepError::Conntrack(error)) if error.is_missing() => (),
+        Err(_) => endpoints.send_modify(|endpoints| endpoints.request_sweep_with(removed)),
+    }
+    result
+}
+
+async fn delete_stale(
     conntrack: &Conntrack,
     family: Family,
     endpoints: &watch::Sender<Endpoints>,
-) -> Result<(), ProgramError> {
-    endpoints.send_modify(|endpoints| endpoints.due = Due::Never);
+    removed: &BTreeSet<Front>,
+) -> Result<(), SweepError> {
     let before = Arc::clone(&endpoints.borrow().routes);
     clock::sleep(CONNTRACK_HANDSHAKE_DELAY).await;
+    let mut flows = conntrack.list_handshakes(family).await?;
+    let local = local_addresses()?.into_iter().map(|(_, address)| address).collect();
 
-    let retry = |_: &ProgramError| endpoints.send_modify(|endpoints| endpoints.request_sweep(Due::AfterPause));
-    let mut flows = conntrack.list_handshakes(family).await.inspect_err(retry)?;
     // An endpoint may have come back, and one that was removed in the meantime has not had its delay.
     let after = Arc::clone(&endpoints.borrow().routes);
-    flows.retain(|flow| is_stale(flow, &before) && is_stale(flow, &after));
-    conntrack.forget_handshakes(family, &flows).await.inspect_err(retry)
+    flows.retain(|flow| is_stale(flow, &before, removed, &local) && is_stale(flow, &after, removed, &local));
+    Ok(conntrack.forget_handshakes(family, &flows).await?)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::net::{IpAddr, Ipv4Addr};
+    use std::net::Ipv4Addr;
 
     use super::super::model::PortRoute;
     use super::*;
@@ -172,10 +221,14 @@ mod tests {
     #[test]
     fn sweep_is_retried_and_deletes_only_stale_handshakes() {
         alone(|| async {
+            sh("ip link add eth9 up type bridge && ip address add 192.0.2.1/32 dev eth9").await;
             let cases = [
                 ("removed endpoint", "10.96.0.5 --dport 80 -r 10.244.0.1 --reply-port-src 80", false),
                 ("changed target port", "10.96.0.5 --dport 80 -r 10.244.0.2 --reply-port-src 81", false),
                 ("removed from a node port", "192.0.2.1 --dport 30080 -r 10.244.0.2 --reply-port-src 80", false),
+                ("removed frontend", "10.96.0.10 --dport 53 -r 10.244.0.1 --reply-port-src 80", false),
+                ("another proxy", "10.96.0.6 --dport 30080 -r 10.244.0.2 --reply-port-src 80", true),
+                ("loopback", "127.0.0.1 --dport 30080 -r 10.244.0.2 --reply-port-src 80", true),
                 ("current endpoint", "10.96.0.5 --dport 80 -r 10.244.0.2 --reply-port-src 80", true),
                 ("another frontend", "192.0.2.1 --dport 30080 -r 10.244.0.1 --reply-port-src 80", true),
                 ("direct connection", "10.244.0.1 --dport 80 -r 10.244.0.1 --reply-port-src 80", true),
@@ -187,7 +240,9 @@ mod tests {
                 sh(&format!("conntrack -I -p tcp --state SYN_SENT -t 600 {client} -d {flow}")).await;
             }
             let model = Model::from([(CLUSTER_IP, route(&[2])), (NODE_PORT, route(&[1]))]);
+            let dns = Model::from([(Front::Address(IpAddr::from([10, 96, 0, 10]), Protocol::Tcp, 53), route(&[1]))]);
             let endpoints = watch::Sender::new(Endpoints::default());
+            endpoints.send_modify(|endpoints| endpoints.update(&dns, &Unreachable::default()));
             endpoints.send_modify(|endpoints| endpoints.update(&model, &Unreachable::default()));
 
             let mut failing = Conntrack::default();
