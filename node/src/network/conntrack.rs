@@ -172,13 +172,19 @@ impl Conntrack {
     }
 
     async fn delete_in_batches(&self, family: Family, filters: &[Filter]) -> Result<(), ProgramError> {
+        let mut outcome = Ok(());
         for batch in filters.chunks(CONNTRACK_PROCESSES) {
             let deletions: Vec<_> = batch.iter().map(|filter| self.delete_handshakes(family, filter)).collect();
             for result in join_all(deletions).await {
-                result?;
+                match result {
+                    Ok(()) => (),
+                    // Each further batch would hang as long.
+                    Err(ProgramError::Deadline { .. }) => return result,
+                    Err(_) => outcome = result,
+                }
             }
         }
-        Ok(())
+        outcome
     }
 
     async fn delete_handshakes(&self, family: Family, filter: &Filter) -> Result<(), ProgramError> {
@@ -226,4 +232,24 @@ fn forgetting(stale: &Stale) -> Vec<String> {
         args.extend(address.into_iter().flat_map(|address| [option.to_owned(), address.to_string()]));
     }
     args
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::nft::testing::sh;
+
+    #[tokio::test]
+    async fn failed_deletion_does_not_skip_later_batches() {
+        let directory = tempfile::tempdir().expect("directory");
+        let program = directory.path().join("conntrack").display().to_string();
+        sh(&format!(r"printf '#!/bin/sh\necho >> $0.calls\nexit 1\n' > {program}; chmod +x {program}")).await;
+        let mut conntrack = Conntrack::default();
+        conntrack.substitute(&program);
+
+        let filters = vec![Filter::new(); CONNTRACK_PROCESSES + 1];
+        assert!(conntrack.delete_in_batches(Family::V4, &filters).await.is_err());
+        let calls = sh(&format!("wc -l < {program}.calls")).await;
+        assert_eq!(calls.trim(), filters.len().to_string());
+    }
 }
