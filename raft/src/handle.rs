@@ -1,5 +1,6 @@
 //! [`Handle`], through which the rest of the process uses the running member.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -178,6 +179,24 @@ impl Handle {
     /// linearizable read.
     pub fn history_id(&self) -> u64 {
         self.node.history().id
+    }
+
+    /// Internal. Bounds the milliseconds by which the leader's wall clock is ahead of this machine's. `None` if no leader
+    /// responds.
+    #[doc(hidden)]
+    pub async fn leader_clock_offset(&self) -> Option<RangeInclusive<i64>> {
+        let leader = self.node.leader()?;
+        if leader == self.node.me().id {
+            return Some(0..=0);
+        }
+
+        let node = Arc::clone(&self.node);
+        // In Raft's runtime, which drives the connections.
+        let probe = self.runtime.spawn(async move {
+            let link = node.link(leader)?;
+            link.clock_offset().await.ok()
+        });
+        probe.await.ok().flatten()
     }
 
     /// The newest view of the cluster among this member and the others that respond. It may be uncommitted.

@@ -33,7 +33,7 @@ use crate::propose::to_messages;
 use crate::refusal::{Refused, refusal};
 use crate::snapshot::{Incoming, Snapshot};
 use crate::transport::tls::{self, Accepted, Caller, ServerTls};
-use crate::transport::{APPLIED_KEY, SYNC_TIME_KEY, log_hint};
+use crate::transport::{APPLIED_KEY, CLOCK_KEY, SYNC_TIME_KEY, log_hint};
 use crate::wire::{self, WireError};
 use crate::{fence, limits, peer_certificates};
 
@@ -306,6 +306,7 @@ impl Consensus for Service {
         peer_certificates::mark(response.metadata_mut());
         response.metadata_mut().insert(SYNC_TIME_KEY, sync_micros.into());
         response.metadata_mut().insert(APPLIED_KEY, self.node.applying.last().into());
+        response.metadata_mut().insert(CLOCK_KEY, clock::unix_millis().into());
         Ok(response)
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::future::Future;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -22,7 +23,7 @@ use tower::ServiceExt;
 use super::connection::{Client, Connection, Dial, client, connect_error};
 use super::exchange::Exchange;
 use super::reachability::Reachability;
-use super::{APPLIED_KEY, Me, SYNC_TIME_KEY};
+use super::{APPLIED_KEY, CLOCK_KEY, Me, SYNC_TIME_KEY};
 use crate::core::{Record, TypeConfig};
 use crate::history::{FOREIGN, METADATA_KEY};
 use crate::integrity::IMPAIRED_KEY;
@@ -350,6 +351,20 @@ impl Link {
 
     pub async fn probe(&self) -> Result<pb::ProbeResponse, Status> {
         self.send_probe(None, limits::PROBE_TIMEOUT).await.map(tonic::Response::into_inner)
+    }
+
+    /// Bounds the milliseconds by which the peer's wall clock is ahead of this machine's. A release that does not send
+    /// its time counts as synchronized.
+    pub async fn clock_offset(&self) -> Result<RangeInclusive<i64>, Status> {
+        let sent = clock::unix_millis();
+        let response = self.send_probe(None, limits::PROBE_TIMEOUT).await?;
+        let received = clock::unix_millis();
+
+        let theirs = response.metadata().get(CLOCK_KEY).and_then(|value| value.to_str().ok()?.parse::<i64>().ok());
+        match theirs {
+            Some(theirs) => Ok(theirs.saturating_sub_unsigned(received)..=theirs.saturating_sub_unsigned(sent)),
+            None => Ok(0..=0),
+        }
     }
 
     /// Probes whether the peer can count in a quorum now. The error is the cause.

@@ -41,6 +41,9 @@ pub(crate) const SYNC_TIME_KEY: &str = "pintle-sync-micros";
 /// Metadata of a probe's response: the sender's applied index. Releases up to `98433dc5` send none.
 pub(crate) const APPLIED_KEY: &str = "pintle-applied-index";
 
+/// Metadata of a probe's response: the sender's wall clock in Unix milliseconds. Releases up to `98433dc5` send none.
+pub(crate) const CLOCK_KEY: &str = "pintle-clock-millis";
+
 /// This member as its messages name it.
 #[derive(Clone, Debug)]
 pub(crate) struct Me {
