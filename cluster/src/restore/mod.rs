@@ -10,3 +10,4 @@ pub mod point_in_time;
 pub mod replica;
 pub mod rotation;
 pub mod snapshot;
+mod stored;

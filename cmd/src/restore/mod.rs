@@ -4,17 +4,15 @@ mod cluster;
 mod destination;
 pub(crate) mod export;
 pub(crate) mod import;
+mod namespace;
 
 use std::path::PathBuf;
 
 use anyhow::Result;
 use jiff::Timestamp;
-use pintle_common::admin_api::{self, Action, NamespaceRestore, RestoreReport, RestoredObject};
 use pintle_common::exit::{self, Exit};
-use pintle_common::progress::{Output, Progress};
 
-use crate::access::AccessArgs;
-use crate::admin::{self, Admin};
+use self::namespace::NamespaceArgs;
 use crate::backup::source::SourceArgs;
 use crate::join::NewServerArgs;
 
@@ -37,15 +35,8 @@ pub(crate) struct RestoreArgs {
     config: Option<PathBuf>,
     #[command(flatten)]
     machine: NewServerArgs,
-    /// Recreate this namespace's deleted objects in the running cluster
-    #[arg(short, long, requires = "to", value_name = "NAME", help_heading = "One namespace")]
-    #[arg(conflicts_with_all = ["source", "config", "name", "address", "directory", "data_dir", "secret_file"])]
-    namespace: Option<String>,
-    /// Only show what is missing or different
-    #[arg(long, requires = "namespace", help_heading = "One namespace")]
-    dry_run: bool,
-    #[command(flatten, next_help_heading = "One namespace")]
-    access: AccessArgs,
+    #[command(flatten)]
+    one_namespace: NamespaceArgs,
     #[command(flatten)]
     reading: SourceArgs,
 }
@@ -63,50 +54,14 @@ fn moment(text: &str) -> Result<Timestamp, &'static str> {
 }
 
 pub(crate) async fn run(args: RestoreArgs) -> Result<()> {
-    match (&args.namespace, args.to) {
-        (Some(namespace), Some(time)) => {
-            let request = NamespaceRestore {
-                namespace: namespace.clone(),
-                time: time.min(Timestamp::now()),
-                dry_run: args.dry_run,
-            };
-            restore_namespace(&Admin::open(&args.access).await?, &request).await
-        }
-        _ if args.access.is_given() => {
+    match (&args.one_namespace.namespace, args.to) {
+        (Some(name), Some(time)) => namespace::run(name, time, &args.one_namespace).await,
+        _ if args.one_namespace.access.is_given() => {
             let text =
                 "a whole cluster is restored on a stopped server, not by a kubeconfig; did you mean --namespace?";
             Err(exit::with(Exit::Usage, text.to_owned()))
         }
         _ => cluster::run(&args).await,
-    }
-}
-
-async fn restore_namespace(admin: &Admin, request: &NamespaceRestore) -> Result<()> {
-    let progress = Progress::new(Output::Text);
-    let step = progress.begin("namespace");
-    let RestoreReport { objects } = progress.during(&step, admin.job(admin_api::RESTORES, request)).await?;
-    let count = |action| objects.iter().filter(|object| object.action == action).count();
-    let (created, unchanged, failed) = (count(Action::Created), count(Action::Unchanged), count(Action::Failed));
-    progress
-        .done(step, &format!("{} at {:.0}: {created} missing, {unchanged} unchanged", request.namespace, request.time));
-    let row = |RestoredObject { object, action, detail }| {
-        let action = match action {
-            Action::Unchanged => return None,
-            Action::Created if request.dry_run => "would be created",
-            Action::Created => "created",
-            Action::Differs => "differs, kept",
-            Action::Skipped => "skipped",
-            Action::Failed => "FAILED",
-        };
-        Some([object, action.to_owned(), detail])
-    };
-    admin::print_table(["OBJECT", "RESULT", "DETAIL"], objects.into_iter().filter_map(row));
-    match failed {
-        0 => Ok(()),
-        _ => Err(exit::with(
-            Exit::Failure,
-            format!("{failed} objects were not restored; fix that, and run this command again"),
-        )),
     }
 }
 

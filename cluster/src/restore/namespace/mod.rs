@@ -5,26 +5,22 @@
 
 pub mod plan;
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use bytes::Bytes;
 use http::Method;
 use jiff::Timestamp;
 use pintle_api::status::Status;
 use pintle_apiserver::UserInfo;
 use pintle_apiserver::storage::keys;
 use pintle_apiserver::storage::watch_cache::Object;
-use pintle_backup::Target;
 use pintle_common::admin_api::{Action, NamespaceRestore, RestoreReport, RestoredObject};
 use pintle_common::admin_client::segment;
 use serde_json::{Value, json};
 
 use self::plan::Old;
-use super::history;
-use crate::blocking::blocking;
+use super::stored;
 use crate::coordinator::Coordinator;
-use crate::data_dir::Scratch;
 
 impl Coordinator {
     /// Unpacks a whole backup into one directory, so the caller runs one restore at a time.
@@ -39,20 +35,14 @@ impl Coordinator {
 
     /// The objects of the namespace at `time`, in the order of their creation, and a report of undecodable ones.
     async fn old_objects(&self, namespace: &str, time: Timestamp) -> Result<(Vec<Old>, Vec<RestoredObject>)> {
-        let settings = &self.parts.backups.settings;
-        ensure!(!settings.history.is_zero(), "this server records no changes (backup: history is 0)");
-        self.parts.backups.wait_until_recorded(time).await?;
-        let mut stored = self.stored_values(&settings.local(), namespace, time).await;
-        // The bucket also has the changes that the other servers recorded while this one was down.
-        if let (Err(_), Some(remote)) = (&stored, settings.remote()) {
-            stored = self.stored_values(&remote, namespace, time).await;
-        }
         let mut objects = Vec::new();
         let mut unreadable = Vec::new();
-        for (key, value) in stored? {
+        for (key, value) in stored::namespace_at(&self.parts, namespace, time).await? {
             let Some((_, resource)) = keys::resource(&key) else { continue };
             let Some((slot, local)) = keys::split(&key) else { continue };
-            let value = self.parts.encryption.decrypt(&key, &value).await?;
+            if resource == "persistentvolumes" {
+                continue;
+            }
             match Object::decode(slot, local, 0, &value) {
                 Ok(object) => objects.push(Old { resource: resource.to_owned(), object: object.managed_tree() }),
                 Err(error) if local == namespace => return Err(error).context("decode the Namespace"),
@@ -73,39 +63,6 @@ impl Coordinator {
             None => bail!("namespace {namespace} did not exist at {time:.0}"),
         }
     }
-
-    async fn stored_values(&self, target: &Target, namespace: &str, time: Timestamp) -> Result<BTreeMap<Bytes, Bytes>> {
-        let (cluster, secret) = (self.parts.backups.origin().cluster, self.parts.identity.authority().backup_secret()?);
-        let name = history::choose(target, time, Some(cluster)).await?.to_string();
-        let scratch = Scratch::new(self.parts.settings.data_dir.join("restore"))?;
-        let (file, snapshot) =
-            (target.fetch(&name, &scratch.join("download"), &|_| ()).await?, scratch.join("snapshot"));
-        history::unpack(&name, file, secret.clone(), snapshot.clone()).await?;
-        let owned = namespace.to_owned();
-        let (mut values, revision) = blocking(move || {
-            let mut values = BTreeMap::new();
-            let revision = pintle_store::snapshot::scan(&snapshot, &mut |key, value| {
-                if belongs_to(&owned, &key) {
-                    values.insert(key, value);
-                }
-            })?;
-            Ok((values, revision))
-        })
-        .await?;
-        let delta =
-            history::changes(target, &secret, (cluster, revision), time, &|key| belongs_to(namespace, key)).await?;
-        ensure!(!delta.has_gap, "{target} lacks some changes before {time:.0}; try another server, or an earlier time");
-        values.extend(delta.values);
-        Ok(values.into_iter().filter_map(|(key, value)| Some((key, value?))).collect())
-    }
-}
-
-/// Whether `key` is that of the namespace, or of an object in it.
-fn belongs_to(namespace: &str, key: &[u8]) -> bool {
-    keys::split(key).is_some_and(|(_, local)| match local.split_once('/') {
-        Some((own, _)) => own == namespace,
-        None => local == namespace && keys::resource(key) == Some(("", "namespaces")),
-    })
 }
 
 struct Restore<'a> {

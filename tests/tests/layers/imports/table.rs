@@ -131,6 +131,6 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
          rotation::plan rotation::keys rotation::follower rotation::nodes rotation::objects rotation
          membership::plan membership::changes membership::discovery membership::removal membership
          restore::plan restore::history restore::snapshot restore::replica restore::point_in_time restore::rotation
-         restore::namespace::plan restore::namespace restore",
+         restore::stored restore::namespace::plan restore::namespace restore",
     ),
 ];
