@@ -1,6 +1,6 @@
 //! Retention policy: selects the backups and change segments that have expired. Pure.
 //!
-//! Always holds: only files of the given origin expire, and never the one that was just written.
+//! Always holds: only files of the given server and cluster expire, and never the one that was just written.
 
 use jiff::Timestamp;
 
@@ -9,7 +9,8 @@ use crate::name::{BackupName, Origin, SegmentName};
 /// The backups to delete after `latest` was written, so that `keep` of its kind and origin remain.
 pub fn expired_backups<'a>(all: &'a [BackupName], latest: &BackupName, keep: usize) -> Vec<&'a BackupName> {
     // `latest` need not sort last: the clock may have been ahead before.
-    let is_sibling = |name: &&BackupName| name.origin == latest.origin && name.kind == latest.kind && *name != latest;
+    let is_sibling =
+        |name: &&BackupName| name.origin.is_same_server(&latest.origin) && name.kind == latest.kind && *name != latest;
     let mut siblings: Vec<&BackupName> = all.iter().filter(is_sibling).collect();
     siblings.sort();
     siblings.truncate(siblings.len().saturating_sub(keep.saturating_sub(1)));
@@ -25,7 +26,7 @@ pub fn expired_segments<'a>(
     max_bytes: u64,
 ) -> Vec<&'a SegmentName> {
     let mut own: Vec<_> = all.iter().filter(|(name, _)| name.origin == *origin).collect();
-    own.sort_by_key(|(name, _)| std::cmp::Reverse(name.last));
+    own.sort_by_key(|(name, _)| std::cmp::Reverse((name.last, name.time)));
     let mut total = 0_u64;
     let is_kept = |(name, size): &(SegmentName, u64)| {
         total = total.saturating_add(*size);
