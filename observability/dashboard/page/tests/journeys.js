@@ -236,6 +236,7 @@ journey("pods, workloads, nodes, servers and the cluster have charts", async () 
 journey("a backup and the free disk are seen among the servers", async () => {
   await see(/iB of .*iB$/, page.getByRole("row", { name: /^s1 / }));
   await see("The last backup was saved");
+  await see("Restorable moments");
 });
 
 journey("a killed leader is shown, raises an alert, and is in the timeline", async () => {

@@ -1,4 +1,4 @@
-// The servers: the leader, each server's lag, the last backup, their charts, and earlier leaders.
+// The servers: the leader, each server's lag, the last backup, their charts, the restorable moments, and earlier leaders.
 
 import { useContext } from "preact/hooks";
 import { bytes, count, moment, since, span } from "../format";
@@ -7,6 +7,7 @@ import { ofServers } from "../metrics";
 import { AlertsContext } from "../parts/alerts";
 import { Badge, Show, Table } from "../parts/basics";
 import { Charts } from "../parts/charts";
+import { Restorable } from "../parts/restorable";
 
 type Member = { name: string; address: string; isVoter: boolean; state: { term: number; applied: number; databaseBytes: number; errors: string[] } | null };
 export type Term = { since: number; term: number; leader: string | null };
@@ -65,6 +66,7 @@ export function Members({ route }: { route: Route }) {
               ))}
             </Table>
             <Charts route={route} title="Charts" of={ofServers} />
+            <Restorable />
             <h2>Leaders since {asked} started</h2>
             <div class="ribbon" aria-hidden>
               {terms.map(({ leader }, at) => (
