@@ -170,8 +170,8 @@ node-churn: setup-run build ## Run pods for an hour while agent and containerd a
 tenants: setup-run build ## Two users abuse three servers of 1 GiB for ten minutes, while another tenant works; needs root
 	tests/tenants/run
 
-operations: setup-run setup-test build ## Run the long operations tests: 200 killed commands, 10,000 objects from S3, upgrade and rollback (PREVIOUS=binary)
-	previous=$(PREVIOUS_BINARY) && PINTLE_PREVIOUS="$$previous" PINTLE_TEST_SPEED=1 PINTLE_KILLS=200 PINTLE_OBJECTS=10000 $(CARGO) test --release --locked --workspace --test blackbox -- operations:: --skip jepsen_operations:: --include-ignored --nocapture --test-threads=1
+operations: setup-run setup-test build ## Run the long operations tests: 200 killed commands, 20 random restores, 10,000 objects from S3, upgrade and rollback (PREVIOUS=binary)
+	previous=$(PREVIOUS_BINARY) && PINTLE_PREVIOUS="$$previous" PINTLE_TEST_SPEED=1 PINTLE_KILLS=200 PINTLE_RESTORES=20 PINTLE_OBJECTS=10000 $(CARGO) test --release --locked --workspace --test blackbox -- operations:: --skip jepsen_operations:: --include-ignored --nocapture --test-threads=1
 	$(CARGO) test --release --locked --workspace --test blackbox -- controllers:: --ignored
 
 jepsen: setup-run setup-tools build ## Inject faults into the store and etcd, a cluster, and simulated members (JEPSEN_TIME=1m per run)

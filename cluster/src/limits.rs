@@ -22,6 +22,28 @@ pub(crate) const SEGMENT_BYTES: usize = 16 << 20;
 /// Without changes, an empty segment records the position this often, well within the 5 minutes of history that the
 /// store retains. A restarted server resumes from there.
 pub(crate) const SEGMENT_IDLE_INTERVAL: Duration = Duration::from_secs(120);
+/// How often a server confirms with the leader that it has recorded every change.
+pub(crate) const RECORDING_MARK_INTERVAL: Duration = Duration::from_secs(2);
+/// A server vouches for a moment only if it was at most this far behind the leader. With the tolerance for clocks, a
+/// restored state is at most 10 s older than its moment.
+pub(crate) const RECORDING_LAG: Duration = Duration::from_secs(8);
+/// How long a stopping server tries to write and upload its last segment.
+pub(crate) const LAST_SEGMENT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a server compares its keys and settings with its last key record, beside before each segment.
+pub(crate) const KEY_RECORD_INTERVAL: Duration = Duration::from_secs(10);
+/// Segments that are uploaded or read at the same time.
+pub(crate) const PARALLEL_SEGMENTS: usize = 8;
+/// The largest backup that is held in memory on its way to the bucket or a client, when the backup directory fails.
+pub(crate) const MEMORY_BACKUP_BYTES: u64 = 128 << 20;
+/// How long such a backup waits for its download.
+pub(crate) const MEMORY_BACKUP_LIFETIME: Duration = Duration::from_secs(60);
+/// The part of a backup file that a server sends to another in one response.
+pub(crate) const BACKUP_PART_BYTES: u64 = 8 << 20;
+/// The timeouts of another server's list of backup files, and of one such part.
+pub(crate) const BACKUP_LIST_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const BACKUP_PART_TIMEOUT: Duration = Duration::from_secs(60);
+/// Failed reads in a row after which a restore gives up on a directory, bucket or server.
+pub(crate) const BACKUP_READ_FAILURES: usize = 16;
 /// The time after which expired segments are deleted again.
 pub(crate) const SEGMENT_PRUNE_INTERVAL: Duration = Duration::from_secs(3600);
 

@@ -1,32 +1,24 @@
-//! Writes and reads the files of a backup directory, with blocking I/O.
-//!
-//! Invariants: a file gets its final name only when it is complete and synced, and writing stops before the disk is
-//! full, because the store may share it.
+//! Writes and reads the content of backup files, with blocking I/O.
 
-use std::fs::{self, File};
-use std::io::{self, BufReader, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::fs::File;
+use std::io::{self, BufReader, ErrorKind, Read, Write};
+use std::path::Path;
 
 use anyhow::{Context, Result};
+use bytes::Bytes;
 use jiff::Timestamp;
-use pintle_backup::name::{BackupName, Kind, Origin, SegmentName};
+use pintle_backup::name::{BackupName, Kind, Origin};
 use pintle_backup::{Secret, archive};
-use pintle_base::durable;
 use pintle_store::Store;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
-use super::owner::Owner;
-use super::settings::Settings;
+use super::name::FileName;
+use super::sink::{MemoryFile, Partial, Sink};
 use crate::bundle::Bundle;
 
-/// Free space that backups leave to the store.
-const RESERVE_BYTES: u64 = 256 << 20;
-const SPACE_CHECK_BYTES: usize = 8 << 20;
-
 /// The metadata that a backup holds beside the snapshot.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Manifest {
     /// The version of pintle that took the backup.
@@ -36,64 +28,101 @@ pub struct Manifest {
     /// Raft's cluster id, and the one in file names.
     pub raft_cluster_id: u64,
     pub cluster: u32,
+    /// As in the file's name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<u64>,
     /// `None` for a standalone store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bundle: Option<Bundle>,
 }
 
-/// A backup that was written and verified.
-pub(super) struct Saved {
-    pub(super) name: BackupName,
-    pub(super) revision: i64,
-    pub(super) bytes: u64,
+/// A backup that has its manifest, and waits for its snapshot.
+pub(super) struct Draft {
+    writer: archive::Writer<Sink>,
+    secret: Secret,
 }
 
-pub(super) fn save_backup(
-    owner: &Owner,
-    store: &Store,
-    settings: &Settings,
-    (kind, origin): (Kind, Origin),
-    stop: CancellationToken,
-) -> Result<Saved> {
-    let directory = settings.directory.as_path();
-    let secret = owner.secret()?;
-    let manifest = Manifest {
-        version: settings.version.to_owned(),
-        server: owner.name().to_owned(),
-        taken: Timestamp::now(),
-        raft_cluster_id: store.options().cluster_id,
-        cluster: origin.cluster,
-        bundle: owner.bundle()?,
-    };
-    let write = || -> io::Result<Saved> {
-        let partial = Partial::create(directory, &origin, stop)?;
-        let mut writer = archive::Writer::new(partial, &secret, &serde_json::to_vec(&manifest)?)?;
-        let revision = pintle_store::snapshot::write(store, &mut writer)?;
-        let partial = writer.finish()?;
-        partial.file.sync_all()?;
-        let (_, mut payload) = archive::Reader::new(File::open(&partial.path)?, &secret)?;
-        io::copy(&mut payload, &mut io::sink())?;
-        let mut name = BackupName::new(Timestamp::now(), kind, origin.clone());
+/// A backup that was written and verified.
+pub(super) struct Saved {
+    pub name: BackupName,
+    pub revision: i64,
+    pub bytes: u64,
+    /// The content, if it is not in the directory.
+    pub memory: Option<MemoryFile>,
+}
+
+impl Draft {
+    pub fn new(sink: Sink, secret: Secret, manifest: &Manifest) -> io::Result<Self> {
+        let writer = archive::Writer::new(sink, &secret, &serde_json::to_vec(manifest)?)?;
+        Ok(Self { writer, secret })
+    }
+
+    /// Adds the store's current state, reads the file back, and gives it a name of `time` that is new in `directory`.
+    pub fn finish(
+        mut self,
+        store: &Store,
+        directory: &Path,
+        time: Timestamp,
+        kind: Kind,
+        origin: Origin,
+    ) -> io::Result<Saved> {
+        let revision = pintle_store::snapshot::write(store, &mut self.writer)?;
+        let sink = self.writer.finish()?;
+        if let Sink::Disk(partial) = &sink {
+            partial.sync()?;
+        }
+        check_backup(&sink.path(), &self.secret)?;
+
+        let mut name = BackupName::new(time, kind, origin);
+        name.revision = Some(revision);
         while directory.join(name.to_string()).exists() {
             name.time += jiff::SignedDuration::from_secs(1);
         }
-        let bytes = partial.complete(&directory.join(name.to_string()))?;
-        Ok(Saved { name, revision, bytes })
-    };
-    write().with_context(|| format!("write a backup to {}", directory.display()))
+        match sink {
+            Sink::Disk(partial) => {
+                let bytes = partial.complete(&directory.join(name.to_string()))?;
+                Ok(Saved { name, revision, bytes, memory: None })
+            }
+            Sink::Memory(file) => Ok(Saved { name, revision, bytes: file.bytes(), memory: Some(file) }),
+        }
+    }
 }
 
-/// Writes a change segment and returns its size. The manifest holds the segment's name, so that the file cannot be
-/// substituted for another segment.
-pub(super) fn save_segment(directory: &Path, name: &SegmentName, secret: &Secret, payload: &[u8]) -> Result<u64> {
+/// The content of a segment or key record. Its manifest is its name, so that it cannot be substituted for another.
+pub(crate) fn seal(name: &FileName, secret: &Secret, payload: &[u8]) -> io::Result<Bytes> {
+    let mut writer = archive::Writer::new(Vec::new(), secret, name.to_string().as_bytes())?;
+    writer.write_all(payload)?;
+    Ok(writer.finish()?.into())
+}
+
+/// The payload of a segment or key record.
+pub(crate) fn unseal(name: &FileName, secret: &Secret, content: &[u8]) -> io::Result<Bytes> {
+    let (manifest, mut reader) = archive::Reader::new(content, secret)?;
+    if manifest != name.to_string().as_bytes() {
+        return Err(io::Error::new(ErrorKind::InvalidData, "the file was renamed"));
+    }
+    let mut payload = Vec::new();
+    reader.read_to_end(&mut payload)?;
+    Ok(payload.into())
+}
+
+/// Writes `content` as the file `name` of `directory`.
+pub(super) fn save(directory: &Path, name: &FileName, content: &[u8]) -> io::Result<()> {
     let path = directory.join(name.to_string());
-    let write = || {
-        let partial = Partial::create(path.parent().unwrap_or(directory), &name.origin, CancellationToken::new())?;
-        let mut writer = archive::Writer::new(partial, secret, name.to_string().as_bytes())?;
-        writer.write_all(payload)?;
-        writer.finish()?.complete(&path)
-    };
-    write().with_context(|| format!("write changes to {}", directory.display()))
+    let mut partial = Partial::create(path.parent().unwrap_or(directory), name.origin(), CancellationToken::new())?;
+    // A key rotation waits for this file, and must not depend on free space.
+    if matches!(name, FileName::Keys(_)) {
+        partial.use_reserve();
+    }
+    partial.write_all(content)?;
+    partial.complete(&path).map(drop)
+}
+
+/// Replaces the file `path` with a copy of `intact`.
+pub(crate) fn replace(path: &Path, intact: &Path) -> io::Result<()> {
+    let mut partial = Partial::at(path.with_added_extension("partial"), CancellationToken::new())?;
+    io::copy(&mut File::open(intact)?, &mut partial)?;
+    partial.complete(path).map(drop)
 }
 
 /// Whether `file` is a backup, and not a plain snapshot of the store.
@@ -104,86 +133,20 @@ pub fn is_backup(file: &Path) -> Result<bool> {
 }
 
 /// Decrypts the backup `file`, and writes its snapshot to `snapshot`.
-pub fn unpack(file: &Path, secret: &Secret, snapshot: &Path) -> Result<Manifest> {
-    let (manifest, mut payload) = archive::Reader::new(BufReader::new(File::open(file)?), secret)?;
+pub(crate) fn unpack(file: &Path, secret: &Secret, snapshot: &Path) -> io::Result<Manifest> {
+    let (manifest, payload) = archive::Reader::new(BufReader::new(File::open(file)?), secret)?;
     let mut sink = Partial::at(snapshot.with_extension("partial"), CancellationToken::new())?;
-    io::copy(&mut BufReader::with_capacity(1 << 20, &mut payload), &mut sink)?;
-    sink.complete(snapshot)?;
-    decode(&manifest)
+    io::copy(&mut BufReader::with_capacity(1 << 20, payload), &mut sink)?;
+    sink.complete_unsynced(snapshot)?;
+
+    let unreadable = |_| {
+        io::Error::new(ErrorKind::InvalidData, "the manifest cannot be read; use the version of pintle that wrote it")
+    };
+    serde_json::from_slice(&manifest).map_err(unreadable)
 }
 
-/// Reads only the beginning of the backup `file`.
-pub fn manifest(file: &Path, secret: &Secret) -> Result<Manifest> {
-    decode(&archive::Reader::new(BufReader::new(File::open(file)?), secret)?.0)
-}
-
-fn decode(manifest: &[u8]) -> Result<Manifest> {
-    serde_json::from_slice(manifest).context("the manifest cannot be read; use the version of pintle that wrote it")
-}
-
-/// A file that is being written. Removed unless it is completed.
-struct Partial {
-    path: PathBuf,
-    file: File,
-    /// Bytes that may be written before the free space is checked again.
-    credit: usize,
-    stop: CancellationToken,
-}
-
-impl Partial {
-    /// Uses one name per server, so that the next attempt overwrites what a crash left behind.
-    fn create(directory: &Path, origin: &Origin, stop: CancellationToken) -> io::Result<Self> {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-        Self::at(directory.join(format!(".{:08x}-{}.partial", origin.cluster, origin.server)), stop)
-    }
-
-    fn at(path: PathBuf, stop: CancellationToken) -> io::Result<Self> {
-        let mut options = fs::OpenOptions::new();
-        let file =
-            options.write(true).create(true).truncate(true).mode(0o600).custom_flags(libc::O_NOFOLLOW).open(&path)?;
-        Ok(Self { path, file, credit: 0, stop })
-    }
-
-    /// Returns the size.
-    fn complete(self, path: &Path) -> io::Result<u64> {
-        self.file.sync_all()?;
-        fs::rename(&self.path, path)?;
-        path.parent().map_or(Ok(()), durable::sync_dir)?;
-        Ok(self.file.metadata()?.len())
-    }
-}
-
-impl Write for Partial {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.stop.is_cancelled() {
-            return Err(io::Error::other("the server is stopping"));
-        }
-        if self.credit < bytes.len() {
-            let disk = nix::sys::statvfs::fstatvfs(&self.file)?;
-            // Some network file systems report no size.
-            if disk.blocks() > 0 && disk.blocks_available().saturating_mul(disk.fragment_size()) < RESERVE_BYTES {
-                let text = format!("less than {} MiB are free on its disk", RESERVE_BYTES >> 20);
-                return Err(io::Error::new(io::ErrorKind::StorageFull, text));
-            }
-            self.credit = SPACE_CHECK_BYTES;
-        }
-        let written = self.file.write(bytes)?;
-        self.credit = self.credit.saturating_sub(written);
-        Ok(written)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.file.flush()
-    }
-}
-
-impl Drop for Partial {
-    fn drop(&mut self) {
-        match fs::remove_file(&self.path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(%error, path = %self.path.display(), "an incomplete file is left behind");
-            }
-            _ => (),
-        }
-    }
+/// Decrypts all of the backup `file`, which authenticates it.
+pub(crate) fn check_backup(file: &Path, secret: &Secret) -> io::Result<()> {
+    let (_, mut payload) = archive::Reader::new(BufReader::new(File::open(file)?), secret)?;
+    io::copy(&mut payload, &mut io::sink()).map(drop)
 }

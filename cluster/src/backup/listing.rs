@@ -1,9 +1,10 @@
-//! Lists the backups and change segments in a target.
+//! Lists the files in one target.
 
 use anyhow::{Context, Result};
 use pintle_backup::Target;
-use pintle_backup::name::{BackupName, CHANGES_DIR, SegmentName};
-use pintle_common::admin_api::{BackupEntry, BackupList};
+use pintle_backup::name::BackupName;
+
+use super::name::{DIRECTORIES, FileName};
 
 /// The backups in `target` with their sizes, oldest first.
 pub async fn backups(target: &Target) -> Result<Vec<(BackupName, u64)>> {
@@ -14,26 +15,23 @@ pub async fn backups(target: &Target) -> Result<Vec<(BackupName, u64)>> {
     Ok(found)
 }
 
-/// The change segments of one cluster, with their sizes.
-pub(crate) async fn segments(target: &Target, cluster: u32) -> Result<Vec<(SegmentName, u64)>> {
-    let entries = target.list(CHANGES_DIR).await.with_context(|| format!("list {target}"))?;
-    let parsed = entries.iter().filter_map(|entry| Some((SegmentName::parse(&entry.name)?, entry.size)));
-    Ok(parsed.filter(|(name, _)| name.origin.cluster == cluster).collect())
+/// All backups, segments and key records in `target`, with their sizes.
+pub async fn files(target: &Target) -> Result<Vec<(FileName, u64)>> {
+    let mut found = Vec::new();
+    // Key records come last: those that the listed segments need were written before them.
+    for directory in DIRECTORIES {
+        let entries = target.list(directory).await.with_context(|| format!("list {target}"))?;
+        found.extend(entries.iter().filter_map(|entry| Some((FileName::parse(&entry.name)?, entry.size))));
+    }
+    Ok(found)
 }
 
-/// The backups in `targets`, oldest first.
-pub async fn list(targets: &[Target]) -> BackupList {
-    let mut list = BackupList::default();
-    for target in targets {
-        let found = backups(target).await.inspect_err(|error| list.errors.push(format!("{error:#}")));
-        for (name, bytes) in found.into_iter().flatten() {
-            let name = name.to_string();
-            match list.backups.iter_mut().find(|known| known.name == name) {
-                Some(known) => known.targets.push(target.to_string()),
-                None => list.backups.push(BackupEntry { name, bytes, targets: vec![target.to_string()] }),
-            }
-        }
-    }
-    list.backups.sort_by(|one, other| one.name.cmp(&other.name));
-    list
+/// The highest revision in the names of the files in `target`, or 0.
+pub async fn highest_revision(target: &Target) -> Result<i64> {
+    let revision = |(name, _): &(FileName, u64)| match name {
+        FileName::Keys(keys) => keys.revision,
+        FileName::Segment(segment) => segment.last,
+        FileName::Backup(backup) => backup.revision.unwrap_or(0),
+    };
+    Ok(files(target).await?.iter().map(revision).max().unwrap_or(0))
 }

@@ -55,9 +55,9 @@ impl Owner {
         }
     }
 
-    /// The change to record for an event. Leases are not recorded, so a key that is written with one is restored as if
-    /// that had ended.
-    pub(super) fn recorded(&self, event: &Event, millis: i64) -> Option<Change> {
+    /// The change to record for an event, without its time. Leases are not recorded, so a key that is written with one
+    /// is restored as if that had ended.
+    pub(super) fn recorded(&self, event: &Event) -> Option<Change> {
         let pair = event.kv.as_ref()?;
         // Events and sessions end with a lease, and Leases are heartbeats that their holders write again.
         let is_transient = [&b"/registry/leases/"[..], b"/registry/events/"].iter().any(|it| pair.key.starts_with(it));
@@ -65,6 +65,6 @@ impl Owner {
             return None;
         }
         let value = (event.r#type() == EventType::Put && pair.lease == 0).then(|| pair.value.clone());
-        Some(Change::new(pair.mod_revision, millis, pair.key.clone(), value))
+        Some(Change::new(pair.mod_revision, 0, pair.key.clone(), value))
     }
 }

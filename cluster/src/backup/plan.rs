@@ -1,11 +1,14 @@
-//! Decides when a backup is due, where the recording of changes resumes, and which segments are still needed. Pure.
+//! Decides when a backup is due, where the recording of changes resumes, and which files are still needed. Pure.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use pintle_backup::name::{BackupName, Kind, Origin, SegmentName};
+use pintle_backup::name::{BackupName, KeysName, Kind, Origin, SegmentName};
+use pintle_backup::{changes, retention};
 
+use super::name::FileName;
 use crate::limits;
 
 /// The time until the next scheduled backup, given this server's backups; `None` if one is due.
@@ -29,21 +32,10 @@ pub fn was_upgraded_since_backup(all: &[(BackupName, u64)], origin: &Origin, now
     newest(Kind::Upgrade) > newest(Kind::Scheduled)
 }
 
-/// Whether the file is a backup or segment of this server, and so belongs in its bucket.
-pub fn is_own_file(name: &str, own: &Origin) -> bool {
-    let backup = BackupName::parse(name).map(|name| name.origin);
-    let origin = backup.or_else(|| SegmentName::parse(name).map(|name| name.origin));
-    origin.is_some_and(|origin| is_own(&origin, own))
-}
-
-/// A backup before an upgrade has the cluster id 0 if the database did not have the id yet.
-fn is_own(origin: &Origin, own: &Origin) -> bool {
+/// Whether this server wrote a file, in any history. A backup before an upgrade has the cluster id 0 if the database
+/// did not have the id yet.
+pub fn is_own(origin: &Origin, own: &Origin) -> bool {
     origin.server == own.server && [0, own.cluster].contains(&origin.cluster)
-}
-
-/// Whether a segment was closed after `time`. Their names are rounded up to a second.
-pub fn is_recorded(segments: &[(SegmentName, u64)], time: Timestamp) -> bool {
-    segments.iter().any(|(name, _)| name.time.as_second() > time.as_second() + 1)
 }
 
 /// The end of a server's recorded changes.
@@ -53,21 +45,24 @@ pub struct Position {
     pub bytes_since_backup: u64,
 }
 
-/// Where recording continues, given this server's files and the revisions that the store has `retained`. `None` if it
-/// must begin at a new backup.
-pub fn resume(
-    segments: &[(SegmentName, u64)],
-    backups: &[BackupName],
-    retained: RangeInclusive<i64>,
-) -> Option<Position> {
-    let last_backup = backups.iter().map(|name| name.time).max()?;
-    let revision = segments.iter().map(|(name, _)| name.last).max().unwrap_or(-1);
-    if !retained.contains(&revision) {
-        return None;
+/// Where recording continues, given a target's files and the revisions that the store has `retained`: at the end of the
+/// changes that follow this server's newest backup without a gap. `None` if it must begin at a new backup.
+pub fn resume(files: &[(FileName, u64)], origin: &Origin, retained: RangeInclusive<i64>) -> Option<Position> {
+    let mut saved = None;
+    let mut segments = Vec::new();
+    for (name, bytes) in files.iter().filter(|(name, _)| name.origin() == origin) {
+        match name {
+            FileName::Backup(backup) => saved = saved.max(backup.revision),
+            FileName::Segment(segment) => segments.push((segment.clone(), *bytes)),
+            FileName::Keys(_) => (),
+        }
     }
+    let saved = saved?;
 
-    let later = segments.iter().filter(|(name, _)| name.time > last_backup);
-    Some(Position { revision, bytes_since_backup: later.map(|(_, bytes)| bytes).sum() })
+    segments.retain(|(name, _)| name.last > saved);
+    let (names, sizes): (Vec<SegmentName>, Vec<u64>) = segments.into_iter().unzip();
+    let revision = changes::chain(&names, saved, i64::MAX).last().map_or(saved, |name| name.last);
+    retained.contains(&revision).then(|| Position { revision, bytes_since_backup: sizes.iter().sum() })
 }
 
 /// Keeps the segments within `history-size`. Times count from its creation.
@@ -115,13 +110,105 @@ impl Budget {
     }
 }
 
+/// The settings that decide what expires.
+#[derive(Clone, Copy, Debug)]
+pub struct Retention {
+    pub interval: Duration,
+    pub keep: usize,
+    pub history: Duration,
+    pub history_bytes: u64,
+}
+
+/// The backups to delete from a target once it has `latest`.
+///
+/// Those of another history stay while its moments are within the window, so that a restore can be undone. That also
+/// spares a history that still runs under this server's name.
+pub fn expired_backups(all: &[BackupName], latest: &BackupName, retention: Retention) -> Vec<BackupName> {
+    let window = retention.interval.saturating_add(retention.history);
+    let horizon = latest.time.checked_sub(window).unwrap_or(Timestamp::MIN);
+
+    let mut newest: BTreeMap<Option<u64>, Timestamp> = BTreeMap::new();
+    for name in all.iter().filter(|name| name.origin.is_same_server(&latest.origin) && name.kind != Kind::Upgrade) {
+        let time = newest.entry(name.origin.history).or_insert(name.time);
+        *time = name.time.max(*time);
+    }
+
+    let may_expire = |name: &&BackupName| {
+        let history = name.origin.history;
+        history == latest.origin.history || newest.get(&history).is_none_or(|time| *time < horizon)
+    };
+    let candidates: Vec<BackupName> = all.iter().filter(may_expire).cloned().collect();
+    retention::expired_backups(&candidates, latest, retention.keep).into_iter().cloned().collect()
+}
+
+/// The segments and key records that the server `origin` deletes from a target with these `files`.
+pub fn expired_changes(
+    files: &[(FileName, u64)],
+    origin: &Origin,
+    now: Timestamp,
+    retention: Retention,
+) -> Vec<FileName> {
+    let mut backups = Vec::new();
+    let mut segments = Vec::new();
+    let mut keys = Vec::new();
+    for (name, bytes) in files.iter().filter(|(name, _)| name.origin().is_same_server(origin)) {
+        match name {
+            FileName::Backup(backup) if backup.kind == Kind::Upgrade => (),
+            FileName::Backup(backup) => backups.push(backup.clone()),
+            FileName::Segment(segment) => segments.push((segment.clone(), *bytes)),
+            FileName::Keys(record) => keys.push(record),
+        }
+    }
+    let since = needed_since(backups, now, retention.history);
+
+    let (own, others): (Vec<_>, Vec<_>) = segments.into_iter().partition(|(name, _)| name.origin == *origin);
+    let mut expired: Vec<SegmentName> =
+        retention::expired_segments(&own, origin, since, retention.history_bytes).into_iter().cloned().collect();
+    expired.extend(expired_of_earlier_histories(others, &own, since, retention.history_bytes));
+
+    let expired_keys = expired_keys(&keys, since).into_iter().map(FileName::Keys);
+    expired.into_iter().map(FileName::Segment).chain(expired_keys).collect()
+}
+
+/// Earlier histories get the space that the `own` segments leave. One that went on after this one began is left alone.
+fn expired_of_earlier_histories(
+    mut others: Vec<(SegmentName, u64)>,
+    own: &[(SegmentName, u64)],
+    since: Timestamp,
+    max_bytes: u64,
+) -> Vec<SegmentName> {
+    let Some(own_start) = own.iter().map(|(name, _)| name.time).min() else { return Vec::new() };
+    let mut running: Vec<Option<u64>> =
+        others.iter().filter(|(name, _)| name.time > own_start).map(|(name, _)| name.origin.history).collect();
+    running.sort_unstable();
+    running.dedup();
+    others.retain(|(name, _)| !running.contains(&name.origin.history));
+    others.sort_by_key(|(name, _)| std::cmp::Reverse((name.time, name.last)));
+
+    let mut total: u64 = own.iter().map(|(_, bytes)| bytes).sum();
+    let mut expired = Vec::new();
+    for (name, bytes) in others {
+        total = total.saturating_add(bytes);
+        if name.time < since || total > max_bytes {
+            expired.push(name);
+        }
+    }
+    expired
+}
+
+/// The newest record of each history stays. Each backup has the keys that were in use at its own time.
+fn expired_keys(all: &[&KeysName], since: Timestamp) -> Vec<KeysName> {
+    let is_superseded = |name: &KeysName| all.iter().any(|other| other.origin == name.origin && **other > *name);
+    all.iter().copied().filter(|name| name.time < since && is_superseded(name)).cloned().collect()
+}
+
 /// The time from which segments are needed: that of the last backup that is older than `history`.
-pub fn needed_since(mut own: Vec<BackupName>, now: Timestamp, history: Duration) -> Timestamp {
+fn needed_since(mut own: Vec<BackupName>, now: Timestamp, history: Duration) -> Timestamp {
     let horizon = now.checked_sub(history).unwrap_or(Timestamp::MIN);
     own.sort();
     let base = own.iter().rev().find(|name| name.time <= horizon).or(own.first());
 
-    // A backup is named by its end; the changes that were made while it was written are older than its name.
+    // Releases up to `98433dc5` named a backup by its end, so changes that it lacks can be older than its name.
     base.and_then(|name| name.time.checked_sub(limits::SEGMENT_PRUNE_INTERVAL).ok()).unwrap_or(Timestamp::MIN)
 }
 
@@ -139,9 +226,24 @@ mod tests {
         BackupName::new(at(hour), kind, Origin::new(1, "a"))
     }
 
-    fn segment(hour: i64, last: i64) -> (SegmentName, u64) {
-        (SegmentName::new(at(hour), last, last, Origin::new(1, "a")), 10)
+    fn of_history(history: u64) -> Origin {
+        let mut origin = Origin::new(1, "a");
+        origin.history = Some(history);
+        origin
     }
+
+    fn saved(history: u64, hour: i64, revision: i64) -> BackupName {
+        let mut name = BackupName::new(at(hour), Kind::Scheduled, of_history(history));
+        name.revision = Some(revision);
+        name
+    }
+
+    fn segment(history: u64, hour: i64, first: i64, last: i64) -> (FileName, u64) {
+        (FileName::Segment(SegmentName::new(at(hour), first, last, of_history(history))), 10)
+    }
+
+    const RETENTION: Retention =
+        Retention { interval: Duration::from_hours(12), keep: 1, history: Duration::from_hours(24), history_bytes: 30 };
 
     #[test]
     fn only_recent_scheduled_backups_delay_the_next() {
@@ -167,13 +269,42 @@ mod tests {
 
     #[test]
     fn recording_resumes_only_with_backup_and_retained_revisions() {
-        let segments = [segment(1, 20), segment(3, 30)];
-        let backups = [backup(2, Kind::Scheduled)];
-        assert_eq!(resume(&segments, &backups, 30..=40), Some(Position { revision: 30, bytes_since_backup: 10 }));
-        assert_eq!(resume(&segments, &backups, 31..=40), None, "compacted");
-        assert_eq!(resume(&segments, &backups, 0..=29), None, "the store is behind");
-        assert_eq!(resume(&segments, &[], 0..=40), None);
-        assert_eq!(resume(&[], &backups, 0..=40), None);
+        let files = [segment(1, 1, 11, 20), segment(1, 3, 21, 30), (FileName::Backup(saved(1, 2, 25)), 0)];
+        let origin = of_history(1);
+        assert_eq!(resume(&files, &origin, 30..=40), Some(Position { revision: 30, bytes_since_backup: 10 }));
+        assert_eq!(resume(&files, &origin, 31..=40), None, "compacted");
+        assert_eq!(resume(&files, &origin, 0..=29), None, "the store is behind");
+        assert_eq!(resume(&files[..2], &origin, 0..=40), None, "no backup");
+        assert_eq!(resume(&files, &of_history(2), 0..=40), None, "restored");
+
+        let with_gap = [files[2].clone(), segment(1, 4, 31, 35)];
+        assert_eq!(resume(&with_gap, &origin, 0..=40).map(|position| position.revision), Some(25));
+    }
+
+    #[test]
+    fn backups_of_another_history_stay_for_the_window() {
+        let all = [saved(1, 10, 5), saved(2, 11, 900), saved(2, 20, 950)];
+        assert_eq!(expired_backups(&all, &all[2], RETENTION), [all[1].clone()]);
+        assert_eq!(expired_backups(&all, &saved(2, 50, 990), RETENTION), all);
+    }
+
+    #[test]
+    fn segments_of_an_ended_history_expire_first_and_those_of_a_running_one_never() {
+        let own = [segment(2, 10, 101, 110), segment(2, 12, 111, 120)];
+        let expired = |others: &[(FileName, u64)]| {
+            expired_changes(&[&own[..], others].concat(), &of_history(2), at(13), RETENTION)
+        };
+
+        // The abandoned history has the higher revisions.
+        let ended = [segment(1, 8, 901, 910), segment(1, 9, 911, 920)];
+        assert_eq!(expired(&ended), [ended[0].0.clone()]);
+        assert_eq!(expired(&[ended[0].clone(), segment(1, 11, 911, 920)]), []);
+    }
+
+    #[test]
+    fn newest_key_record_never_expires() {
+        let records = [1, 2].map(|hour| KeysName::new(at(hour), hour, of_history(1)));
+        assert_eq!(expired_keys(&[&records[0], &records[1]], at(100)), [records[0].clone()]);
     }
 
     #[test]

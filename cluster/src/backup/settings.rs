@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use pintle_backup::{Bucket, Target};
 
+use super::plan::Retention;
+
 /// The validated `backup` settings, with defaults applied.
 #[derive(Clone)]
 pub struct Settings {
@@ -24,6 +26,10 @@ pub struct Settings {
 impl Settings {
     pub fn is_scheduled(&self) -> bool {
         !self.interval.is_zero()
+    }
+
+    pub(super) fn retention(&self) -> Retention {
+        Retention { interval: self.interval, keep: self.keep, history: self.history, history_bytes: self.history_bytes }
     }
 
     pub fn local(&self) -> Target {

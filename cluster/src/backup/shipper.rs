@@ -1,159 +1,223 @@
-//! Records the store's changes in segments, for point-in-time restores.
+//! Records the store's changes in segments, for point-in-time restores: the driver of the [`Recorder`].
 //!
 //! Invariant: a server's segments continue each other, or begin at one of its backups. Recording is an ordinary watch,
 //! so it never delays a write; if it falls behind compaction, it starts over with a new backup.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
+use futures::FutureExt;
 use jiff::Timestamp;
-use pintle_backup::name::SegmentName;
-use pintle_backup::{Secret, Target, retention};
 use pintle_base::clock;
-use pintle_store::{WatchError, WatchOptions};
-use tokio::sync::oneshot;
+use pintle_store::{WatchBatch, WatchOptions};
+use tokio::sync::{mpsc, oneshot};
 
-use super::plan::{self, Budget, Upkeep};
-use super::service::{Backups, Job, retries};
-use super::{file, listing};
-use crate::blocking::blocking;
+use super::name::FileName;
+use super::plan::{self, Budget, Position, Upkeep};
+use super::recorder::{Mark, Recorder, Segment};
+use super::service::{Backups, Job, Member, Recorded, retries};
+use super::{listing, pruning};
 use crate::limits;
 
-/// Runs forever. `started` is sent once there is a backup to continue from, or the first attempt has failed.
-pub(super) async fn run(backups: Arc<Backups>, started: oneshot::Sender<()>) {
-    let (mut started, mut backoff) = (Some(started), retries());
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(15);
+const FLUSH_RETRY: Duration = Duration::from_millis(500);
+
+/// Runs until the server stops. `started` is sent once there is a backup to continue from, or the first attempt has
+/// failed.
+pub(super) async fn run(backups: Arc<Backups>, member: Member, started: oneshot::Sender<()>) {
+    let stop = backups.group.token();
+    let mut started = Some(started);
+    let mut backoff = retries();
     loop {
-        let shipper = Shipper::resume(&backups).await;
+        let Some(position) = stop.run_until_cancelled(starting_point(&backups, &member)).await else { return };
         if started.take().is_some_and(|started| started.send(()).is_err()) {
             return;
         }
-        let error = match shipper {
-            Ok(mut shipper) => shipper.record(|| backoff.reset()).await,
-            Err(error) => error,
+
+        let began = clock::now();
+        let recorded = match position {
+            Ok(position) => record(&backups, &member, position).await,
+            Err(error) => Err(error),
         };
-        backups.report(Job::Changes, Some(&error));
-        clock::sleep(backoff.next_delay()).await;
+        if stop.is_cancelled() {
+            return;
+        }
+
+        backups.report(Job::Changes, recorded.as_ref().err());
+        if began.elapsed() > limits::BACKUP_LONGEST_RETRY {
+            backoff.reset();
+        }
+        stop.run_until_cancelled(clock::sleep(backoff.next_delay())).await;
     }
 }
 
-struct Shipper<'a> {
-    backups: &'a Arc<Backups>,
-    secret: Secret,
-    /// The last revision in a segment.
-    written: i64,
-    budget: Budget,
-    began: clock::Instant,
+/// After this server's last segment, if the store still has the revisions that follow it; otherwise at a new backup.
+async fn starting_point(backups: &Backups, member: &Member) -> Result<Position> {
+    let store = &backups.store;
+    ensure!(!store.is_loading(), "the store is loading the snapshot of a migration");
+    backups.adjust_clock(member).await;
+
+    // If the directory cannot be listed, the new backup reports why.
+    let files = listing::files(&backups.settings.local()).await.unwrap_or_default();
+    match plan::resume(&files, &member.origin, store.compact_revision()..=store.revision()) {
+        Some(position) => Ok(position),
+        None => Ok(Position { revision: backups.save_scheduled().await?, bytes_since_backup: 0 }),
+    }
 }
 
-impl<'a> Shipper<'a> {
-    /// Resumes after this server's last segment, if the store still has the revisions that follow it.
-    async fn resume(backups: &'a Arc<Backups>) -> Result<Self> {
-        let (local, store) = (backups.settings.local(), &backups.store);
-        ensure!(!store.is_loading(), "the store is loading the snapshot of a migration");
-        let secret = backups.owner.secret()?;
-        let mut segments = listing::segments(&local, backups.origin().cluster).await?;
-        segments.retain(|(name, _)| name.origin == backups.origin());
-        let own = backups.own_backups(&local).await?;
-
-        let position = plan::resume(&segments, &own, store.compact_revision()..=store.revision());
-        let (written, bytes_since_backup) = match position {
-            Some(position) => (position.revision, position.bytes_since_backup),
-            None => (backups.save_scheduled().await?, 0),
-        };
-
-        let budget = Budget::new(backups.settings.history_bytes, bytes_since_backup);
-        let mut shipper = Self { backups, secret, written, budget, began: clock::now() };
-        if position.is_none() {
-            // A segment of no revisions, which only records the position.
-            shipper.flush(Vec::new(), written).await?;
+/// Returns when the watch fails, or the server stops.
+async fn record(backups: &Arc<Backups>, member: &Member, position: Position) -> Result<()> {
+    // A slow write must not delay the stamps of the next changes.
+    let (segments, closed) = mpsc::channel(1);
+    let (marks, taken) = mpsc::channel(1);
+    let recording = async {
+        let collecting = collect(backups, member, position.revision, taken, segments);
+        let (collected, ()) = tokio::join!(collecting, write_segments(backups, closed, position.bytes_since_backup));
+        if backups.group.token().is_cancelled()
+            && let Err(error) = backups.upload_last_changes().await
+        {
+            tracing::warn!(error = format!("{error:#}"), "the last changes are uploaded after the next start");
         }
-        Ok(shipper)
-    }
+        collected
+    };
+    let stop_timeout = async {
+        backups.group.stopping().await;
+        clock::sleep(limits::LAST_SEGMENT_TIMEOUT).await;
+    };
 
-    /// Records changes until an error occurs, and returns it. Calls `flushed` after each segment.
-    async fn record(&mut self, mut flushed: impl FnMut()) -> anyhow::Error {
-        let (key, range_end) = ("\0".into(), "\0".into());
-        let options = WatchOptions { key, range_end, start_revision: self.written + 1, ..WatchOptions::default() };
-        let mut watcher = match self.backups.store.watch(options) {
-            Ok(watcher) => watcher,
-            Err(error) => return error.into(),
-        };
-        self.backups.report(Job::Changes, None);
-        loop {
-            let flush = async {
-                let (payload, revision) = collect(&mut watcher, self.written, self.backups).await?;
-                self.flush(payload, revision).await
-            };
-            match flush.await {
-                Ok(()) => flushed(),
-                Err(error) => return error,
-            }
-            self.keep_within_limits();
+    tokio::select! {
+        recorded = recording => recorded,
+        never = take_marks(backups, member, marks) => never,
+        () = stop_timeout => {
+            tracing::warn!("the last changes are saved and uploaded after the next start");
+            Ok(())
         }
     }
+}
 
-    async fn flush(&mut self, payload: Vec<u8>, revision: i64) -> Result<()> {
-        let name = SegmentName::new(Timestamp::now(), self.written + 1, revision, self.backups.origin());
-        let (directory, secret, text) =
-            (self.backups.settings.directory.clone(), self.secret.clone(), name.to_string());
-        let bytes = blocking(move || file::save_segment(&directory, &name, &secret, &payload)).await?;
-        self.backups.upload_later(text);
-        self.written = revision;
-        self.budget.record(bytes);
-        Ok(())
-    }
+async fn collect(
+    backups: &Backups,
+    member: &Member,
+    revision: i64,
+    mut marks: mpsc::Receiver<Mark>,
+    segments: mpsc::Sender<Segment>,
+) -> Result<()> {
+    let all_keys = WatchOptions { key: "\0".into(), range_end: "\0".into(), ..WatchOptions::default() };
+    let mut watcher = backups.store.watch(WatchOptions { start_revision: revision + 1, ..all_keys })?;
+    let now = || backups.clock.millis();
+    let receive = |recorder: &mut Recorder, batch: WatchBatch| {
+        let changes = batch.events.iter().filter_map(|event| backups.owner.recorded(event));
+        recorder.receive(changes, batch.revision, now());
+    };
 
-    /// Prunes segments in the background, so that the next changes do not wait.
-    fn keep_within_limits(&mut self) {
-        let Some(Upkeep { needs_backup }) = self.budget.upkeep(self.began.elapsed()) else { return };
-        let backups = Arc::clone(self.backups);
-        self.backups.group.spawn_until_stopped("backup-pruning", async move {
-            if needs_backup {
-                backups.report(Job::Backup, backups.save_scheduled().await.as_ref().err());
+    let mut recorder = Recorder::new(member.origin.clone(), revision, now());
+    let mut flush_requests = backups.flush_request.subscribe();
+    let mut flush_at = None;
+    let mut outcome = None;
+    while outcome.is_none() {
+        tokio::select! {
+            batch = watcher.next() => match batch {
+                Ok(batch) => receive(&mut recorder, batch),
+                Err(error) => outcome = Some(Err(error.into())),
+            },
+            Some(mark) = marks.recv() => recorder.mark(mark, now()),
+            Ok(()) = flush_requests.changed() => flush_at = Some(*flush_requests.borrow_and_update()),
+            () = clock::sleep(recorder.time_until_due(now())) => (),
+            () = backups.group.stopping() => {
+                while let Some(Ok(batch)) = watcher.next().now_or_never() {
+                    receive(&mut recorder, batch);
+                }
+                outcome = Some(Ok(()));
             }
-            for target in backups.settings.targets() {
-                if let Err(error) = prune(&backups, &target).await {
-                    tracing::warn!(error = format!("{error:#}"), %target, "expired changes are not deleted");
+        }
+
+        if outcome.is_some() || flush_at.take_if(|revision| *revision <= recorder.revision()).is_some() {
+            recorder.close(now());
+        }
+        recorder.tick(now());
+        while let Some(segment) = recorder.take_closed() {
+            segments.send(segment).await?;
+        }
+    }
+    outcome.unwrap_or(Ok(()))
+}
+
+/// Never returns.
+async fn take_marks(backups: &Backups, member: &Member, marks: mpsc::Sender<Mark>) -> Result<()> {
+    loop {
+        if let Some(clock_epoch) = backups.adjust_clock(member).await {
+            let started = backups.clock.millis();
+            if let Ok(revision) = backups.store.read_barrier().await {
+                // A mark that had to wait for the recorder would be too old to count.
+                if marks.try_send(Mark { started, revision, clock_epoch }).is_err() {
+                    tracing::debug!("the recording of changes is behind");
                 }
             }
-        });
+        }
+        clock::sleep(limits::RECORDING_MARK_INTERVAL).await;
     }
 }
 
-/// The payload of the next segment, and its last revision, which is after `written`. Advances [`Backups::recorded`] while the
-/// payload is empty.
-async fn collect(
-    watcher: &mut pintle_store::Watcher,
-    written: i64,
-    backups: &Backups,
-) -> Result<(Vec<u8>, i64), WatchError> {
-    let (mut payload, mut revision) = (Vec::new(), written);
-    let mut deadline = clock::now() + limits::SEGMENT_IDLE_INTERVAL;
-    while payload.len() < limits::SEGMENT_BYTES && (revision == written || clock::now() < deadline) {
-        if payload.is_empty() {
-            backups.recorded.send_replace(revision);
-        }
-        let batch = tokio::select! {
-            batch = watcher.next() => batch?,
-            () = clock::sleep_until(deadline), if revision > written => break,
+/// Retries each segment until it is saved, so that none is skipped.
+async fn write_segments(backups: &Arc<Backups>, mut segments: mpsc::Receiver<Segment>, bytes_since_backup: u64) {
+    let began = clock::now();
+    let mut budget = Budget::new(backups.settings.history_bytes, bytes_since_backup);
+    while let Some(Segment { name, payload }) = segments.recv().await {
+        let (file, payload) = (FileName::Segment(name.clone()), Arc::new(payload));
+        let mut backoff = retries();
+        let bytes = loop {
+            backups.ship_keys_or_report().await;
+            let saved = backups.save_file(&file, Arc::clone(&payload)).await;
+            backups.report(Job::Changes, saved.as_ref().err());
+            if let Ok(bytes) = saved {
+                break bytes;
+            }
+
+            // Expired files may be what fills the disk.
+            keep_within_limits(backups, budget.upkeep(began.elapsed()));
+            clock::sleep(backoff.next_delay()).await;
         };
-        let millis = Timestamp::now().as_millisecond();
-        for change in batch.events.iter().filter_map(|event| backups.owner.recorded(event, millis)) {
-            change.encode(&mut payload);
-            deadline = deadline.min(clock::now() + limits::SEGMENT_FLUSH_INTERVAL);
-        }
-        revision = revision.max(batch.revision);
+
+        backups.recorded.send_modify(|recorded| {
+            *recorded = Recorded { revision: name.last, until: name.span.map(|(_, to)| to).or(recorded.until) };
+        });
+        budget.record(bytes);
+        keep_within_limits(backups, budget.upkeep(began.elapsed()));
     }
-    Ok((payload, revision))
 }
 
-/// Keeps the segments since the last backup that is older than the history.
-async fn prune(backups: &Backups, target: &Target) -> Result<()> {
-    let now = Timestamp::now();
-    let since = plan::needed_since(backups.own_backups(target).await?, now, backups.settings.history);
-    let segments = listing::segments(target, backups.origin().cluster).await?;
-    for name in retention::expired_segments(&segments, &backups.origin(), since, backups.settings.history_bytes) {
-        target.delete(&name.to_string()).await?;
+/// Works in the background, so that the next changes do not wait.
+fn keep_within_limits(backups: &Arc<Backups>, upkeep: Option<Upkeep>) {
+    let Some(Upkeep { needs_backup }) = upkeep else { return };
+    let task = Arc::clone(backups);
+    backups.group.spawn_until_stopped("backup-pruning", async move {
+        if needs_backup {
+            task.report(Job::Backup, task.save_scheduled().await.as_ref().err());
+        }
+        pruning::prune_changes(&task.settings, &task.origin(), task.now()).await;
+    });
+}
+
+impl Backups {
+    /// Waits until this server's segments have every change that is committed now, unless they reach `time` already.
+    pub(crate) async fn flush(&self, time: Timestamp) -> Result<()> {
+        self.wait_until_started().await?;
+        if self.recorded.borrow().until >= Some(time) {
+            return Ok(());
+        }
+
+        let revision = self.store.read_barrier().await?;
+        let until = Some(time.min(self.now()));
+        let mut recorded = self.recorded.subscribe();
+        let deadline = clock::now() + FLUSH_TIMEOUT;
+        while clock::now() < deadline {
+            self.flush_request.send_replace(revision);
+            let reached = recorded.wait_for(|recorded| recorded.revision >= revision && recorded.until >= until);
+            if clock::timeout(FLUSH_RETRY, reached).await.is_ok() {
+                return Ok(());
+            }
+        }
+        bail!("this server has not recorded the changes up to now; see `pintle status`, or try another server")
     }
-    Ok(())
 }

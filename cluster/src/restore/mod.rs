@@ -1,13 +1,18 @@
-//! Rebuilds a past state from a backup and the changes that were recorded after it. [`plan`] chooses both.
+//! Rebuilds a past state from a backup and the changes that were recorded after it. [`recover`] is the entry.
 //!
 //! `pintle restore` puts that state in place of a stopped server's data, with [`crate::data_dir::replace`]. A running
 //! server takes the deleted objects of one namespace from it.
 
-pub mod history;
+mod lookup;
 pub mod namespace;
+mod newest_keys;
 pub mod plan;
-pub mod point_in_time;
+pub mod recover;
+mod replay;
 pub mod replica;
+pub mod revocations;
 pub mod rotation;
+#[cfg(test)]
+mod simulation;
 pub mod snapshot;
 mod stored;

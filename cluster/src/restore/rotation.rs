@@ -1,7 +1,7 @@
 //! Keeps the store's record of key rotations in step with the keys, which a restore never sets back.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
@@ -12,19 +12,17 @@ use crate::data_dir::Scratch;
 use crate::rotation::plan;
 use crate::view::Rotation;
 
-/// Reads the running or last rotation from a snapshot.
-pub async fn read(snapshot: &Path) -> Result<Option<Rotation>> {
-    let snapshot = snapshot.to_owned();
-    blocking(move || Ok(inspect(&snapshot)?.rotation)).await
-}
-
-/// Writes the rotation that has produced the latest keys into `snapshot`. Returns false if that has it already.
-pub async fn carry_over(snapshot: &Path, latest: &Rotation, scratch: &Scratch) -> Result<bool> {
-    let restored = read(snapshot).await?;
-    let Some(rotation) = plan::after_restore(restored.as_ref(), latest) else { return Ok(false) };
+/// Returns a copy of `snapshot` with the rotation that has produced the latest keys. `None` if it has that already.
+pub async fn carry_over(snapshot: &Path, latest: &Rotation, scratch: &Scratch) -> Result<Option<PathBuf>> {
+    let file = snapshot.to_owned();
+    let restored = blocking(move || Ok(inspect(&file)?.rotation)).await?;
+    let Some(rotation) = plan::after_restore(restored.as_ref(), latest) else { return Ok(None) };
 
     let changes = BTreeMap::from([(rotation_key(), Some(serde_json::to_vec(&rotation)?.into()))]);
-    let directory = scratch.join("rotation-replica");
-    replica::patch(snapshot, changes, &directory, snapshot).await.context("record the latest key rotation")?;
-    Ok(true)
+    let directory = Scratch::new(scratch.join("rotation-replica"))?;
+    let patched = scratch.join("rotation-snapshot");
+    replica::patch(snapshot, changes, &directory.join("data"), &patched)
+        .await
+        .context("record the latest key rotation")?;
+    Ok(Some(patched))
 }

@@ -1,67 +1,136 @@
-//! Finds the values that a running server's store held at a point in time.
+//! Finds the values that a running cluster's store held at a point in time, in the files of all its servers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use pintle_apiserver::storage::keys;
-use pintle_backup::Target;
+use pintle_backup::changes::Change;
 
-use super::history;
+use super::recover::{Recovery, Wanted};
+use super::replay;
+use crate::backup::catalogue::{HistoryId, Moment};
 use crate::blocking::blocking;
 use crate::data_dir::Scratch;
 use crate::parts::Parts;
+use crate::verify::keys::Keys;
 
-/// The decrypted values at `time` of the namespace, its objects, and all PersistentVolumes, by store key.
+/// A time up to this far in the future means now: the client's clock may be ahead of the leader's.
+const CLIENT_CLOCK_SKEW: SignedDuration = SignedDuration::from_secs(10);
+
+/// The decrypted values at `time` of the namespace, its objects, and all PersistentVolumes, by store key. A value that
+/// no key decrypts stays as it was stored.
 ///
 /// Unpacks a whole backup into one directory, so the caller runs one restore at a time.
 pub(crate) async fn namespace_at(parts: &Parts, namespace: &str, time: Timestamp) -> Result<BTreeMap<Bytes, Bytes>> {
-    // `Timestamp::MAX` asks for the latest state.
-    let time = time.min(Timestamp::now());
-    let settings = &parts.backups.settings;
-    ensure!(!settings.history.is_zero(), "this server records no changes (backup: history is 0)");
-    parts.backups.wait_until_recorded(time).await?;
-    let mut stored = stored_values(parts, &settings.local(), namespace, time).await;
-    // The bucket also has the changes that the other servers recorded while this one was down.
-    if let (Err(_), Some(remote)) = (&stored, settings.remote()) {
-        stored = stored_values(parts, &remote, namespace, time).await;
-    }
-
-    let mut values = BTreeMap::new();
-    for (key, value) in stored? {
-        let value = parts.encryption.decrypt(&key, &value).await?;
-        values.insert(key, value);
-    }
-    Ok(values)
-}
-
-async fn stored_values(
-    parts: &Parts,
-    target: &Target,
-    namespace: &str,
-    time: Timestamp,
-) -> Result<BTreeMap<Bytes, Bytes>> {
-    let (cluster, secret) = (parts.backups.origin().cluster, parts.identity.authority().backup_secret()?);
-    let name = history::choose(target, time, Some(cluster)).await?.to_string();
     let scratch = Scratch::new(parts.settings.data_dir.join("restore"))?;
-    let (file, snapshot) = (target.fetch(&name, &scratch.join("download"), &|_| ()).await?, scratch.join("snapshot"));
-    history::unpack(&name, file, secret.clone(), snapshot.clone()).await?;
-    let owned = namespace.to_owned();
-    let (mut values, revision) = blocking(move || {
+    let moment = flush_until(parts, time).await?;
+    let (mut recovery, unlisted) = open(parts, &scratch).await?;
+
+    // Old servers that a restore could not reach may have gone on writing to the bucket.
+    let own = parts.backups.origin().history.map(HistoryId);
+    if recovery.plan(moment, own).is_ok() {
+        recovery.history = own;
+    }
+
+    let wanted = Wanted::Moment(moment);
+    let is_own = |key: &[u8]| is_wanted(namespace, key);
+    let (found, newest) = match recovery.find_with_keys(&wanted, &is_own).await {
+        Ok(found) => found,
+        Err(error) if unlisted.is_empty() => return Err(error),
+        Err(error) => bail!("{error:#}. Some copies were not searched: {}", unlisted.join("; ")),
+    };
+    // The report has no place for a doubt about all of its objects.
+    if let Some(warning) = found.warnings.first() {
+        tracing::warn!(namespace, warning, "a namespace is restored from doubtful backups");
+    }
+    for warning in recovery.damage_warnings() {
+        tracing::warn!(warning, "a backup file is damaged");
+    }
+
+    let (snapshot, owned) = (recovery.base_path(), namespace.to_owned());
+    let mut stored = blocking(move || {
         let mut values = BTreeMap::new();
-        let revision = pintle_store::snapshot::scan(&snapshot, &mut |key, value| {
+        pintle_store::snapshot::scan(&snapshot, &mut |key, value| {
             if is_wanted(&owned, &key) {
                 values.insert(key, value);
             }
         })?;
-        Ok((values, revision))
+        Ok(values)
     })
     .await?;
-    let delta = history::changes(target, &secret, (cluster, revision), time, &|key| is_wanted(namespace, key)).await?;
-    ensure!(!delta.has_gap, "{target} lacks some changes before {time:.0}; try another server, or an earlier time");
-    values.extend(delta.values);
-    Ok(values.into_iter().filter_map(|(key, value)| Some((key, value?))).collect())
+    stored.extend(found.changes);
+
+    let keys = Keys::of_server(&parts.encryption, &newest.bundles);
+    let mut values = BTreeMap::new();
+    for (key, value) in stored {
+        let Some(value) = value else { continue };
+        let plain = keys.decrypt(&key, &value).await.unwrap_or(value);
+        values.insert(key, plain);
+    }
+    Ok(values)
+}
+
+/// Every value that was written to one of `keys` after `time`, decrypted and in the order of revisions. A few earlier
+/// ones may be among them. Fails unless all those changes are recorded.
+pub(crate) async fn writes_after(
+    parts: &Parts,
+    keys: &BTreeSet<Bytes>,
+    time: Timestamp,
+) -> Result<Vec<(Bytes, Bytes)>> {
+    let Moment::At(time) = moment(parts, time) else { return Ok(Vec::new()) };
+    let scratch = Scratch::new(parts.settings.data_dir.join("restore"))?;
+    flush_until(parts, Timestamp::MAX).await?;
+    let (mut recovery, _) = open(parts, &scratch).await?;
+
+    recovery.history = parts.backups.origin().history.map(HistoryId);
+    let then = recovery.plan(Moment::At(time), recovery.history).context("the cluster was restored since")?;
+    let latest = recovery.plan(Moment::Latest, recovery.history)?;
+
+    let mut writes = Vec::new();
+    let mut keep = |change: Change| {
+        if let Some(value) = change.value.filter(|_| keys.contains(&change.key)) {
+            writes.push((Bytes::copy_from_slice(&change.key), Bytes::copy_from_slice(&value)));
+        }
+    };
+    let (copies, secret) = (&mut recovery.copies, &recovery.secret);
+    let replayed = replay::replay(copies, secret, then.segments, then.revision, latest.revision, &mut keep).await;
+    ensure!(replayed.is_ok(), "some changes after {time:.0} were not recorded");
+
+    let (newest, _) = recovery.newest_keys().await;
+    let keys = Keys::of_server(&parts.encryption, &newest.bundles);
+    for (key, value) in &mut writes {
+        *value = keys.decrypt(key, value).await?;
+    }
+    Ok(writes)
+}
+
+fn moment(parts: &Parts, time: Timestamp) -> Moment {
+    let ahead = time.duration_since(parts.backups.now());
+    if ahead.is_positive() && ahead <= CLIENT_CLOCK_SKEW { Moment::Latest } else { Moment::from(time) }
+}
+
+/// Has this server write the changes up to `time` to its files.
+async fn flush_until(parts: &Parts, time: Timestamp) -> Result<Moment> {
+    let moment = moment(parts, time);
+    if parts.backups.settings.history.is_zero() {
+        ensure!(moment != Moment::Latest, "this server records no changes (backup: history is 0)");
+        return Ok(moment);
+    }
+
+    match (parts.backups.flush(time).await, moment) {
+        (Err(error), Moment::Latest) => Err(error),
+        // Another server may have recorded the moment, which the catalogue will tell.
+        _ => Ok(moment),
+    }
+}
+
+/// Also returns why some locations could not be listed.
+async fn open<'a>(parts: &Parts, scratch: &'a Scratch) -> Result<(Recovery<'a>, Vec<String>)> {
+    let (copies, errors) = parts.backups.copies().await;
+    let recovery = Recovery::new(copies, parts.backups.origin().cluster, parts.backups.secret()?, scratch);
+    Ok((recovery, errors.iter().map(|error| format!("{error:#}")).collect()))
 }
 
 fn is_wanted(namespace: &str, key: &[u8]) -> bool {

@@ -1,6 +1,6 @@
 //! A server's part in a key rotation: applies each phase to its files, puts it into effect, and acknowledges it.
 //!
-//! Invariant: a phase is acknowledged only when it is on disk, in effect, and in a backup. The coordinator starts the
+//! Invariant: a phase is acknowledged only when it is on disk, in effect, and backed up. The coordinator starts the
 //! next phase only when all members have acknowledged, so no two servers are more than one phase apart.
 
 use std::sync::Arc;
@@ -75,9 +75,9 @@ async fn follow(parts: &Parts, users: Option<&KeyUsers>, rotation: &Rotation) ->
             );
         }
     }
-    // The changes that follow may need the new key, and only a backup holds keys.
+    // The changes that follow may need the new key, and a restore needs it to read them.
     if !parts.settings.me.witness {
-        parts.backups.save_keys().await.context("take a backup with the new keys")?;
+        parts.backups.save_keys().await.context("back up the new keys")?;
     }
     Ok(serial)
 }

@@ -216,8 +216,13 @@ pub fn after_restore(restored: Option<&Rotation>, latest: &Rotation) -> Option<R
         return None;
     }
 
-    // The last step for the other keys rewrites objects, and the restore has undone that.
-    let is_finished = latest.kind == KeyKind::Ca && latest.phase == Phase::Retire;
+    let is_finished = match latest.kind {
+        KeyKind::Ca => latest.phase == Phase::Retire,
+        // The restore itself encrypts every object with the newest key.
+        KeyKind::EncryptionKey => latest.is_finished,
+        // Its last step renews the token Secrets, and the restore has undone that.
+        KeyKind::ServiceAccountKey => false,
+    };
     Some(Rotation { is_finished, ..latest.clone() })
 }
 

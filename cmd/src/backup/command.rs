@@ -2,23 +2,20 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use http::Method;
-use jiff::Timestamp;
-use pintle_backup::name::BackupName;
-use pintle_cluster::backup::{file, listing};
-use pintle_cluster::blocking::blocking;
+use pintle_cluster::backup::file::Manifest;
 use pintle_cluster::data_dir::Scratch;
-use pintle_cluster::restore::history;
-use pintle_common::admin_api::{self, BackupEntry, BackupList};
+use pintle_common::admin_api::{self, BackupEntry};
 use pintle_common::exit::{self, Exit};
 use pintle_common::output::Format;
 use pintle_common::progress::{Output, Progress, megabytes};
 use serde_json::json;
 
-use super::source::SourceArgs;
+use super::list;
+use super::source::{self, Request, SourceArgs};
 use crate::access::AccessArgs;
-use crate::admin::{self, Admin};
+use crate::admin::Admin;
 use crate::server::ServerConfig;
 
 #[derive(clap::Subcommand)]
@@ -30,7 +27,7 @@ pub(crate) enum BackupCommand {
         #[command(flatten)]
         access: AccessArgs,
     },
-    /// List the backups of a server, or those in a directory or bucket
+    /// List the backups, and the moments that can be restored, of the cluster or of a directory or bucket
     List {
         /// A directory or s3://BUCKET/PREFIX, to list without a running cluster
         source: Option<String>,
@@ -62,11 +59,11 @@ pub(crate) async fn run(command: BackupCommand) -> Result<()> {
     match command {
         BackupCommand::Save { file, access } => save(&Admin::open(&access).await?, file.as_deref()).await,
         BackupCommand::List { source, output, access, reading } => {
-            let list = match source {
-                Some(location) => listing::list(&[reading.source(&location)?.target]).await,
+            let listing = match source {
+                Some(location) => list::of_source(&location, &reading).await?,
                 None => Admin::open(&access).await?.get(admin_api::BACKUPS).await?,
             };
-            print_list(&list, output)
+            list::print(&listing, output)
         }
         BackupCommand::Verify { source, reading } => verify(&source, &reading).await,
         BackupCommand::Secret { new: true, .. } => {
@@ -91,8 +88,13 @@ async fn save(admin: &Admin, file: Option<&Path>) -> Result<()> {
     }
     let progress = Progress::new(Output::Text);
     let step = progress.begin("backup");
-    let saved: BackupEntry = progress.during(&step, admin.job(admin_api::BACKUPS, &json!({}))).await?;
-    progress.done(step, &format!("{} in {}", megabytes(saved.bytes), saved.targets.join(" and ")));
+    let request = json!({"download": file.is_some()});
+    let saved: BackupEntry = progress.during(&step, admin.job(admin_api::BACKUPS, &request)).await?;
+    if saved.targets.is_empty() {
+        progress.done(step, &format!("{}; the server cannot store it (pintle status)", megabytes(saved.bytes)));
+    } else {
+        progress.done(step, &format!("{} in {}", megabytes(saved.bytes), saved.targets.join(" and ")));
+    }
     if let Some(file) = file {
         let step = progress.begin("download");
         let path = format!("{}/{}", admin_api::BACKUPS, saved.name);
@@ -103,37 +105,16 @@ async fn save(admin: &Admin, file: Option<&Path>) -> Result<()> {
     Ok(())
 }
 
-fn print_list(list: &BackupList, output: Format) -> Result<()> {
-    let row = |backup: &BackupEntry| {
-        let age = BackupName::parse(&backup.name).map(|name| admin::ago(name.time)).unwrap_or_default();
-        [backup.name.clone(), age, megabytes(backup.bytes), backup.targets.join(" ")]
-    };
-    output.print(list, || admin::print_table(["NAME", "TAKEN", "SIZE", "IN"], list.backups.iter().map(row)))?;
-    match list.errors.is_empty() {
-        true => Ok(()),
-        false => Err(exit::with(Exit::Unhealthy, list.errors.join("; "))),
-    }
-}
-
 async fn verify(location: &str, reading: &SourceArgs) -> Result<()> {
     let (source, secret) = (reading.source(location)?, reading.secret(&ServerConfig::default().pki_dir)?);
     let (scratch, progress) = (Scratch::temporary()?, Progress::new(Output::Text));
-    let (name, path) = source.fetch(Timestamp::MAX, reading, &scratch, &progress).await?;
-    let (step, snapshot) = (progress.begin("contents"), scratch.join("snapshot"));
-    let manifest = progress.during(&step, history::unpack(&name, path, secret, snapshot.clone())).await?;
-    let scanned = blocking(move || {
-        let mut keys = std::collections::BTreeSet::new();
-        let revision = pintle_store::snapshot::scan(&snapshot, &mut |key, value| {
-            match value {
-                Some(_) => keys.insert(key.to_vec()),
-                None => keys.remove(&key[..]),
-            };
-        });
-        Ok((revision.context("read the snapshot in the backup")?, keys.len()))
-    });
-    let (revision, keys) = progress.during(&step, scanned).await?;
-    progress.done(step, &format!("{keys} keys at revision {revision}"));
-    let file::Manifest { server, taken, version, .. } = manifest;
-    println!("{name} is intact: taken by server {server} at {taken:.0}, with pintle {version}");
+    let file = source.fetch_file(&scratch, &progress).await?;
+    let request = Request { source: &source, file, other_targets: Vec::new(), to: None, secret };
+    let (mut recovery, wanted) = reading.open(request, &scratch, &progress).await?;
+    let recovered = recovery.recover(&wanted).await?;
+    source::print_warnings(&recovery, &recovered, &progress);
+
+    let Manifest { server, taken, version, .. } = recovered.manifest;
+    println!("{} is intact: taken by server {server} at {taken:.0}, with pintle {version}", recovered.backup);
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod command;
 mod config;
+mod list;
 pub(crate) mod source;
 
 pub(crate) use config::{BackupConfig, local_target, owner, settings};

@@ -1,17 +1,15 @@
 //! The flags that locate backups, and their secret, without a running cluster.
 
-use std::fs::File;
-use std::io::{BufReader, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use jiff::Timestamp;
-use pintle_backup::name::BackupName;
-use pintle_backup::{Secret, Target, archive};
+use pintle_backup::{Secret, Target};
 use pintle_base::text;
-use pintle_cluster::blocking::blocking;
+use pintle_cluster::backup::catalogue::{HistoryId, Moment};
+use pintle_cluster::backup::copies::{Copies, Location};
 use pintle_cluster::data_dir::Scratch;
-use pintle_cluster::restore::history;
+use pintle_cluster::restore::recover::{Recovered, Recovery, Wanted};
 use pintle_common::exit::{self, Exit};
 use pintle_common::pki::Authority;
 use pintle_common::progress::{Progress, megabytes};
@@ -26,6 +24,9 @@ pub(crate) struct SourceArgs {
     /// File with the output of `pintle backup secret` [default: $PINTLE_BACKUP_SECRET, else this server's own secret]
     #[arg(long, value_name = "FILE")]
     secret_file: Option<PathBuf>,
+    /// The history to read, from `pintle backup list`, if several ran at the same time
+    #[arg(long, value_name = "ID")]
+    pub(crate) history: Option<HistoryId>,
     /// URL of the S3 server [default: AWS]
     #[arg(long, env = "AWS_ENDPOINT_URL", value_name = "URL")]
     s3_endpoint: Option<String>,
@@ -87,7 +88,7 @@ impl SourceArgs {
         Err(exit::with(Exit::Usage, text.to_owned()))
     }
 
-    fn given_secret(&self) -> Result<Option<Secret>> {
+    pub(super) fn given_secret(&self) -> Result<Option<Secret>> {
         let given = match &self.secret_file {
             Some(path) => Some(text::read(path).with_context(|| format!("read {}", path.display()))?),
             None => std::env::var(SECRET_VARIABLE).ok().filter(|text| !text.is_empty()),
@@ -98,92 +99,149 @@ impl SourceArgs {
 }
 
 impl Source {
-    /// The name of the file, or of the newest backup that was complete at `time`; and its path, after a download.
-    pub(crate) async fn fetch(
-        &self,
-        time: Timestamp,
-        reading: &SourceArgs,
-        scratch: &Scratch,
-        progress: &Progress,
-    ) -> Result<(String, PathBuf)> {
-        let name = match &self.file {
-            Some(name) => name.clone(),
-            None => {
-                let newest = history::newest_of_each_cluster(&self.target).await?;
-                let mut cluster = None;
-                if newest.len() > 1 {
-                    cluster = Some(self.cluster_of(reading, &newest, scratch, progress).await?);
-                }
-                history::choose(&self.target, time, cluster).await?.to_string()
-            }
-        };
+    /// The path of the named file, after a download.
+    pub(crate) async fn fetch_file(&self, scratch: &Scratch, progress: &Progress) -> Result<Option<PathBuf>> {
+        let Some(name) = &self.file else { return Ok(None) };
 
-        let path = self.download("source", &name, scratch, progress).await?;
-        Ok((name, path))
-    }
-
-    /// The one cluster whose backup in `newest` opens with the given secret.
-    async fn cluster_of(
-        &self,
-        reading: &SourceArgs,
-        newest: &[BackupName],
-        scratch: &Scratch,
-        progress: &Progress,
-    ) -> Result<u32> {
-        // Not this machine's own secret: after a reinstallation, that is the one of the new, empty cluster.
-        let Some(secret) = reading.given_secret()? else {
-            return Err(
-                self.ambiguous("name a file, or select one with --secret-file if you have saved its secret", newest)
-            );
-        };
-
-        let mut candidates = Vec::new();
-        for name in newest {
-            let path = self.download("candidate", &name.to_string(), scratch, progress).await?;
-            let secret = secret.clone();
-            if blocking(move || Ok(has_other_secret(&path, &secret))).await? {
-                progress.note(&format!("skipping the cluster of {name}: it has another backup secret"));
-            } else {
-                candidates.push(name.clone());
-            }
-        }
-
-        match &candidates[..] {
-            [only] => Ok(only.origin.cluster),
-            [] => Err(self.ambiguous("the secret fits none, so pass another with --secret-file", newest)),
-            _ => Err(self.ambiguous("the secret does not tell them apart, so name a file", &candidates)),
-        }
-    }
-
-    fn ambiguous(&self, advice: &str, newest: &[BackupName]) -> anyhow::Error {
-        let names: Vec<String> = newest.iter().map(ToString::to_string).collect();
-        let text = format!(
-            "{} holds backups of several clusters; {advice}. A named file is restored with the changes since only if \
-             you add `--to latest`. The newest: {}",
-            self.target,
-            names.join(", ")
-        );
-        exit::with(Exit::Conflict, text)
-    }
-
-    async fn download(
-        &self,
-        step: &'static str,
-        name: &str,
-        scratch: &Scratch,
-        progress: &Progress,
-    ) -> Result<PathBuf> {
-        let step = progress.begin(step);
+        let step = progress.begin("source");
         let report = |bytes| progress.waiting(&step, &megabytes(bytes));
-        let path = self.target.fetch(name, &scratch.join("download"), &report).await;
+        let path = self.target.fetch(name, &scratch.join(name), &report).await;
         let path = path.with_context(|| format!("fetch {name} from {}", self.target))?;
         progress.done(step, name);
-        Ok(path)
+        Ok(Some(path))
     }
 }
 
-/// Whether the backup was encrypted with another secret. An unreadable or truncated file does not prove that.
-fn has_other_secret(path: &Path, secret: &Secret) -> bool {
-    let Ok(file) = File::open(path) else { return false };
-    archive::Reader::new(BufReader::new(file), secret).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+/// What [`SourceArgs::open`] needs beside the flags.
+pub(crate) struct Request<'a> {
+    pub(crate) source: &'a Source,
+    /// The result of [`Source::fetch_file`].
+    pub(crate) file: Option<PathBuf>,
+    /// Further copies, which may be unavailable.
+    pub(crate) other_targets: Vec<Target>,
+    /// The value of `--to`.
+    pub(crate) to: Option<Timestamp>,
+    pub(crate) secret: Secret,
+}
+
+impl SourceArgs {
+    /// Lists the source, and selects the cluster. A named file is wanted as it is, and otherwise the latest state.
+    pub(crate) async fn open<'a>(
+        &self,
+        request: Request<'_>,
+        scratch: &'a Scratch,
+        progress: &'a Progress,
+    ) -> Result<(Recovery<'a>, Wanted)> {
+        let Request { source, file, other_targets, to, secret } = request;
+        let mut recovery = Recovery::new(Copies::default(), 0, secret, scratch);
+        recovery.progress = Some(progress);
+
+        let step = progress.begin("catalogue");
+        let listing = recovery.copies.add(vec![Location::Target(source.target.clone())]);
+        let unlisted = progress.during(&step, listing).await.pop();
+        // The source decides which cluster is meant, since a bucket may have several.
+        let own_clusters = recovery.copies.clusters();
+        let other_listings = recovery.copies.add(other_targets.into_iter().map(Location::Target).collect());
+        let mut errors = progress.during(&step, other_listings).await;
+        progress.clear();
+
+        match unlisted {
+            // The right to read one file is enough to restore it as it is.
+            Some(error) if file.is_some() && to.is_none() => errors.push(error),
+            Some(error) => return Err(error),
+            None => (),
+        }
+        for error in errors {
+            progress.note(&format!("warning: later changes, keys or revocations may be left out: {error:#}"));
+        }
+
+        let moment = Moment::from(to.unwrap_or(Timestamp::MAX));
+        let Some(file) = file else {
+            let clusters = if own_clusters.is_empty() { recovery.copies.clusters() } else { own_clusters };
+            recovery.history = self.history;
+            self.select_cluster(&mut recovery, clusters, progress).await?;
+            return Ok((recovery, Wanted::Moment(moment)));
+        };
+
+        let name = recovery.add_file(&file).await?;
+        if self.history.is_some_and(|history| recovery.history != Some(history)) {
+            return Err(exit::with(Exit::Usage, format!("{} is of another history than --history", file.display())));
+        }
+        let wanted = if to.is_some() { Wanted::Moment(moment) } else { Wanted::Backup(name) };
+        Ok((recovery, wanted))
+    }
+
+    /// Sets the one of `clusters` that is meant.
+    async fn select_cluster(
+        &self,
+        recovery: &mut Recovery<'_>,
+        mut clusters: Vec<u32>,
+        progress: &Progress,
+    ) -> Result<()> {
+        // A standalone store has another cluster id in each history.
+        if let Some(history) = self.history {
+            let all = recovery.copies.clusters();
+            let owner = all.into_iter().find(|cluster| recovery.copies.catalogue(*cluster).has_history(history));
+            clusters = owner.map_or(clusters, |cluster| vec![cluster]);
+        }
+
+        if clusters.len() <= 1 {
+            recovery.cluster = clusters.first().copied().unwrap_or(0);
+            if recovery.has_right_secret().await == Some(false) {
+                bail!(
+                    "the secret does not fit {}: it is wrong, or the backups are from another cluster",
+                    recovery.copies.describe()
+                );
+            }
+            return Ok(());
+        }
+
+        // Not this machine's own secret: after a reinstallation, that is the one of the new, empty cluster.
+        if self.given_secret()?.is_none() {
+            let advice = "name a file, or select one with --secret-file if you have saved its secret";
+            return Err(several_clusters(&recovery.copies, &clusters, advice));
+        }
+        let mut candidates = Vec::new();
+        for cluster in &clusters {
+            recovery.cluster = *cluster;
+            if recovery.has_right_secret().await == Some(false) {
+                progress.note(&format!("skipping the cluster {cluster:08x}: it has another backup secret"));
+            } else {
+                candidates.push(*cluster);
+            }
+        }
+
+        match candidates[..] {
+            [only] => {
+                recovery.cluster = only;
+                Ok(())
+            }
+            [] => {
+                let advice = "the secret fits none, so pass another with --secret-file";
+                Err(several_clusters(&recovery.copies, &clusters, advice))
+            }
+            _ => {
+                let advice = "the secret does not tell them apart, so choose with --history, or name a file";
+                Err(several_clusters(&recovery.copies, &candidates, advice))
+            }
+        }
+    }
+}
+
+fn several_clusters(copies: &Copies, clusters: &[u32], advice: &str) -> anyhow::Error {
+    let newest = clusters.iter().filter_map(|cluster| copies.names(*cluster).last().map(ToString::to_string));
+    let text = format!(
+        "{} holds backups of several clusters; {advice}. A named file is restored with the changes since only if you \
+         add `--to latest`. The newest: {}",
+        copies.describe(),
+        newest.collect::<Vec<_>>().join(", ")
+    );
+    exit::with(Exit::Conflict, text)
+}
+
+/// Prints what the operator should know about a state that was recovered.
+pub(crate) fn print_warnings(recovery: &Recovery<'_>, recovered: &Recovered, progress: &Progress) {
+    for warning in recovery.damage_warnings().iter().chain(&recovered.warnings) {
+        progress.note(&format!("warning: {warning}"));
+    }
 }

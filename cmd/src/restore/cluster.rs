@@ -2,27 +2,31 @@
 //! data directory of a survivor.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, Result};
 use jiff::Timestamp;
-use pintle_backup::Secret;
-use pintle_cluster::backup::{file, listing};
+use pintle_backup::Target;
+use pintle_cluster::backup::copies::{Copies, Location};
+use pintle_cluster::backup::file;
 use pintle_cluster::blocking::blocking;
-use pintle_cluster::bundle::Bundle;
 use pintle_cluster::data_dir::Scratch;
-use pintle_cluster::restore::point_in_time::Backup;
-use pintle_cluster::restore::{history, plan, replica, rotation};
-use pintle_cluster::view::Rotation;
+use pintle_cluster::restore::recover::{NewestKeys, Recovered, Recovery};
+use pintle_cluster::restore::{replica, snapshot};
+use pintle_cluster::roster::{self, Roster};
 use pintle_common::exit::{self, Exit};
+use pintle_common::pki::Authority;
 use pintle_common::progress::Progress;
 use pintle_raft as raft;
 use pintle_store::snapshot::{RAFT_DIR, STATE_DIR};
 
 use super::RestoreArgs;
 use super::destination::{Destination, Loaded};
-use crate::backup::source::Source;
-use crate::member;
+use super::mode::Mode;
+use super::protections::Protections;
+use crate::backup::source::{self, Request, Source};
+use crate::server::ServerConfig;
+use crate::{backup, member};
 
 struct Restore<'a> {
     args: &'a RestoreArgs,
@@ -31,8 +35,18 @@ struct Restore<'a> {
     progress: &'a Progress,
 }
 
+/// The data, and what its source knows about the keys.
+#[derive(Default)]
+struct State {
+    loaded: Loaded,
+    newest: NewestKeys,
+    earlier_keys: Option<Authority>,
+    /// The id in the names of the cluster's backups, if the source names it.
+    cluster: Option<u32>,
+}
+
 pub(super) async fn run(args: &RestoreArgs) -> Result<()> {
-    let destination = Destination::open(&args.machine, args.config.as_deref()).await?;
+    let destination = Destination::open(&args.machine, args.config.as_deref(), args.mode.intent()).await?;
     let restore =
         Restore { args, destination: &destination, scratch: &destination.scratch, progress: &destination.progress };
     let loaded = restore.load().await.inspect_err(|_| destination.progress.clear())?;
@@ -41,104 +55,110 @@ pub(super) async fn run(args: &RestoreArgs) -> Result<()> {
 
 impl Restore<'_> {
     async fn load(&self) -> Result<Loaded> {
-        let source = match (&self.args.source, &self.destination.existing) {
+        let mut state = match (&self.args.source, &self.destination.existing) {
             (Some(location), _) if Path::new(location).join(RAFT_DIR).is_dir() => {
-                return self.load_survivor(Path::new(location)).await;
+                State { loaded: self.load_survivor(Path::new(location)).await?, ..State::default() }
             }
-            (Some(location), _) => self.args.reading.source(location)?,
-            (None, Some(config)) => Source { target: crate::backup::settings(config)?.local(), file: None },
+            (Some(location), _) => self.load_source(&self.args.reading.source(location)?, Vec::new()).await?,
+            (None, Some(config)) => {
+                let source = Source { target: backup::local_target(config), file: None };
+                self.load_source(&source, Vec::from_iter(self.own_bucket(config))).await?
+            }
             (None, None) => {
                 return Err(usage("this machine is no server yet; name a backup file, directory or bucket"));
             }
         };
-        // A named file is restored as it is; in a directory or bucket, the latest state is meant.
-        let time = self.args.to.or(source.file.is_none().then_some(Timestamp::MAX));
-        let (name, path) =
-            source.fetch(time.unwrap_or(Timestamp::MAX), &self.args.reading, self.scratch, self.progress).await?;
-        if !file::is_backup(&path)? {
-            self.refuse_time("a plain snapshot")?;
-            return Ok(Loaded { snapshot: path, bundle: None, raft_cluster_id: None, target: None });
+
+        let mode = self.args.mode.intent().mode;
+        if mode == Mode::NewKeys {
+            return Ok(state.loaded);
         }
-        let (step, snapshot) = (self.progress.begin("backup"), self.scratch.join("snapshot"));
-        let secret = self.args.reading.secret(&self.destination.pki_dir())?;
-        let mut manifest =
-            self.progress.during(&step, history::unpack(&name, path, secret.clone(), snapshot.clone())).await?;
-        self.progress.done(step, &format!("taken by {} at {:.0}", manifest.server, manifest.taken));
-        let Some(mut bundle) = manifest.bundle.take() else {
+        // A rehearsal's configuration is written again, from the backup's.
+        let kept_config = self.destination.existing.as_ref().filter(|_| mode != Mode::Rehearsal);
+        if let (Some(config), Some(_)) = (kept_config, &self.args.source) {
+            self.add_own_records(config, &mut state).await?;
+        }
+
+        let State { mut loaded, newest, earlier_keys, .. } = state;
+        let protections =
+            Protections { newest, earlier_keys, kept_config, scratch: self.scratch, progress: self.progress };
+        protections.apply(&mut loaded).await?;
+        Ok(loaded)
+    }
+
+    async fn load_source(&self, source: &Source, other_targets: Vec<Target>) -> Result<State> {
+        let file = source.fetch_file(self.scratch, self.progress).await?;
+        if let Some(path) = &file
+            && !file::is_backup(path)?
+        {
+            self.refuse_time("a plain snapshot")?;
+            return Ok(State { loaded: Loaded { snapshot: path.clone(), ..Loaded::default() }, ..State::default() });
+        }
+
+        let reading = &self.args.reading;
+        let secret = reading.secret(&self.destination.pki_dir())?;
+        let request = Request { source, file, other_targets, to: self.args.to, secret };
+        let (mut recovery, wanted) = reading.open(request, self.scratch, self.progress).await?;
+        let recovered = recovery.recover(&wanted).await?;
+        source::print_warnings(&recovery, &recovered, self.progress);
+
+        let Recovered { snapshot, manifest, point, keys, .. } = recovered;
+        let Some(earlier) = manifest.bundle else {
             return Err(usage("this is the backup of a standalone store; use `pintle backup export`"));
         };
-        let backup = Backup { target: &source.target, secret: &secret, manifest: &manifest };
-        if let Some(time) = time {
-            backup.roll_forward(&snapshot, time, self.scratch, self.progress).await?;
-            self.take_latest_keys(&backup, &mut bundle, &snapshot).await?;
-        } else {
-            backup.warn_of_later_changes(&snapshot, self.progress).await;
-        }
-        let (raft_cluster_id, bundle) = (Some(manifest.raft_cluster_id), Some(bundle));
-        Ok(Loaded { snapshot, bundle, raft_cluster_id, target: Some(source.target) })
+        let loaded = Loaded {
+            snapshot,
+            bundle: keys.bundles.last().cloned(),
+            raft_cluster_id: Some(manifest.raft_cluster_id),
+            target: Some(source.target.clone()),
+            // For files of older releases, the catalogue's id is not Raft's.
+            parent: manifest.history.unwrap_or(0),
+            revision: Some(point.revision),
+            time: Some(point.time),
+            ..Loaded::default()
+        };
+        Ok(State { loaded, newest: keys, earlier_keys: Some(earlier.keys), cluster: Some(manifest.cluster) })
     }
 
-    /// Going back in time must not bring a retired key back, and nodes have only the latest CA.
-    async fn take_latest_keys(&self, backup: &Backup<'_>, bundle: &mut Bundle, snapshot: &Path) -> Result<()> {
-        let Backup { target, secret, manifest } = *backup;
-        let all = listing::backups(target).await?;
-        let Some(latest) = plan::latest_rotation(&all, manifest.cluster, manifest.taken) else { return Ok(()) };
-        let source = Source { target: target.clone(), file: Some(latest.to_string()) };
-        let (name, path) = source.fetch(Timestamp::MAX, &self.args.reading, self.scratch, self.progress).await?;
+    /// Lost credentials must not prevent a restore from the directory.
+    fn own_bucket(&self, config: &ServerConfig) -> Option<Target> {
+        let settings = backup::settings(config).inspect_err(|error| {
+            self.progress.note(&format!("warning: this server's bucket is not read: {error:#}"));
+        });
+        settings.ok()?.remote()
+    }
 
-        let read_manifest = {
-            let path = path.clone();
-            let secret = secret.clone();
-            move || file::manifest(&path, &secret)
-        };
-        let latest = blocking(read_manifest).await.context(format!("read {name}"))?.bundle;
-        let Some(latest) = latest.filter(|latest| latest.keys.keyring.serial > bundle.keys.keyring.serial) else {
-            return Ok(());
-        };
-        let earlier = std::mem::replace(&mut bundle.keys, latest.keys);
-
-        let step = self.progress.begin("keys");
-        let carry_over = async {
-            match self.read_rotation(&name, path, secret).await {
-                Ok(Some(latest)) => rotation::carry_over(snapshot, &latest, self.scratch).await,
-                Ok(None) => Ok(false),
-                // The keys are enough to start the cluster.
-                Err(error) => {
-                    self.progress.note(&format!("warning: {error:#}"));
-                    Ok(false)
-                }
+    /// A named source may be older than the revocations and rotations that this server has recorded.
+    async fn add_own_records(&self, config: &ServerConfig, state: &mut State) -> Result<()> {
+        let Ok(secret) = Authority::load(&config.pki_dir).and_then(|keys| keys.backup_secret()) else { return Ok(()) };
+        let cluster = match state.cluster {
+            Some(cluster) => cluster,
+            None => {
+                let file = state.loaded.snapshot.clone();
+                blocking(move || snapshot::inspect(&file)).await?.cluster_id
             }
         };
-        let is_carried_over = self.progress.during(&step, carry_over).await?;
-        self.progress.done(step, &format!("from {name}"));
 
-        // Only the last rotation has a record, and others may have preceded it.
-        if is_carried_over && earlier.service_account_key != bundle.keys.service_account_key {
-            self.progress.note(
-                "warning: restored token Secrets are signed with an earlier key; `pintle rotate service-account-key` \
-                 renews them",
-            );
-        }
-        if is_carried_over && earlier.keyring.encryption.active != bundle.keys.keyring.encryption.active {
-            self.progress.note(
-                "warning: restored Secrets are encrypted with an earlier key, or not at all; `pintle rotate \
-                 encryption-key` encrypts them again",
-            );
-        }
-        Ok(())
-    }
-
-    async fn read_rotation(&self, name: &str, backup: PathBuf, secret: &Secret) -> Result<Option<Rotation>> {
-        let snapshot = self.scratch.join("rotation-snapshot");
+        let step = self.progress.begin("own backups");
+        let scratch = Scratch::new(self.scratch.join("own-backups"))?;
+        let targets = [backup::local_target(config)].into_iter().chain(self.own_bucket(config));
         let read = async {
-            history::unpack(name, backup, secret.clone(), snapshot.clone()).await?;
-            rotation::read(&snapshot).await
+            let mut copies = Copies::default();
+            let errors = copies.add(targets.map(Location::Target).collect()).await;
+            let mut recovery = Recovery::new(copies, cluster, secret, &scratch);
+            (errors, recovery.newest_keys().await)
         };
-        let rotation = read.await;
+        let (errors, (own, warning)) = self.progress.during(&step, read).await;
+        self.progress.clear();
 
-        // Frees the space early; the scratch directory is removed in any case.
-        let _ = fs::remove_file(&snapshot);
-        rotation
+        for error in errors {
+            self.progress.note(&format!("warning: later revocations may be undone: {error:#}"));
+        }
+        if let Some(warning) = warning {
+            self.progress.note(&format!("warning: {warning}"));
+        }
+        state.newest.include(own);
+        Ok(())
     }
 
     /// Everything in the log of a stopped server, whether or not it knew that it was committed. Works on a copy.
@@ -161,7 +181,8 @@ impl Restore<'_> {
         };
         let raft_cluster_id = self.progress.during(&step, replay).await?;
         self.progress.done(step, &directory.display().to_string());
-        Ok(Loaded { snapshot, bundle: None, raft_cluster_id, target: None })
+        let Roster { history: parent, members } = roster::read(directory).unwrap_or_default();
+        Ok(Loaded { snapshot, raft_cluster_id, parent, members, ..Loaded::default() })
     }
 
     fn refuse_time(&self, source: &str) -> Result<()> {

@@ -8,13 +8,11 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use jiff::Timestamp;
 use pintle_cluster::data_dir::Scratch;
-use pintle_cluster::restore::history;
-use pintle_cluster::restore::point_in_time::Backup;
 use pintle_common::exit::{self, Exit};
 use pintle_common::progress::{Output, Progress};
 
 use super::moment;
-use crate::backup::source::SourceArgs;
+use crate::backup::source::{self, Request, SourceArgs};
 use crate::server::ServerConfig;
 
 #[derive(clap::Args)]
@@ -37,16 +35,15 @@ pub(crate) async fn run(ExportArgs { source, file, to, reading }: ExportArgs) ->
     let (source, secret) = (reading.source(&source)?, reading.secret(&ServerConfig::default().pki_dir)?);
     // Beside the file, so that it appears by a rename.
     let scratch = Scratch::new(file.with_file_name(format!(".pintle-export-{}", pintle_base::rng::uuid())))?;
-    let (time, progress) = (to.or(source.file.is_none().then_some(Timestamp::MAX)), Progress::new(Output::Text));
-    let (name, path) = source.fetch(time.unwrap_or(Timestamp::MAX), &reading, &scratch, &progress).await?;
-    let (step, snapshot) = (progress.begin("backup"), scratch.join("snapshot"));
-    let manifest = progress.during(&step, history::unpack(&name, path, secret.clone(), snapshot.clone())).await?;
-    progress.done(step, &format!("taken by {} at {:.0}", manifest.server, manifest.taken));
-    let backup = Backup { target: &source.target, secret: &secret, manifest: &manifest };
-    match time {
-        Some(time) => backup.roll_forward(&snapshot, time, &scratch, &progress).await?,
-        None => backup.warn_of_later_changes(&snapshot, &progress).await,
-    }
+    let progress = Progress::new(Output::Text);
+
+    let named = source.fetch_file(&scratch, &progress).await?;
+    let request = Request { source: &source, file: named, other_targets: Vec::new(), to, secret };
+    let (mut recovery, wanted) = reading.open(request, &scratch, &progress).await?;
+    let recovered = recovery.recover(&wanted).await?;
+    source::print_warnings(&recovery, &recovered, &progress);
+
+    let snapshot = recovered.snapshot;
     let publish = || {
         fs::set_permissions(&snapshot, Permissions::from_mode(0o600))?;
         File::open(&snapshot)?.sync_all()?;

@@ -5,6 +5,7 @@ mod destination;
 pub(crate) mod export;
 pub(crate) mod import;
 mod namespace;
+mod protections;
 
 use std::path::PathBuf;
 

@@ -187,8 +187,9 @@ async fn run_member(
     let clients = identity.authority().api_clients()?;
     let shared = Shared::start(store.clone(), raft.clone(), clients.clone(), &server).await?;
     let health = Monitor::start(&me.name, &store, &raft, &server);
-    let front = start_etcd_listener(&store, &shared, &health, &identity, clients.clone(), client_listener, &server)?;
     let backups = Backups::new(backup::owner(&config), backup::settings(&config)?, store.clone(), server.clone());
+    let routes = health.routes().merge(backups.routes());
+    let front = start_etcd_listener(&store, &shared, routes, &identity, clients.clone(), client_listener, &server)?;
     let parts = Parts { settings, identity, store, raft, health, shared, backups, encryption, clients };
 
     let serve = async {
@@ -221,7 +222,7 @@ async fn run_member(
         }
         membership::start_voting(&parts, &server);
         if !me.witness {
-            parts.backups.start(parts.shared.cluster_id());
+            parts.backups.start(parts.shared.cluster_id(), parts.raft.clone(), Some(parts.identity.clone()));
         }
         follower::start(&parts, users, &server);
         record::start_publishing(&parts, &server);
@@ -326,7 +327,7 @@ fn may_use_the_store(
 fn start_etcd_listener(
     store: &Store,
     shared: &Shared,
-    health: &Monitor,
+    routes: axum::Router,
     identity: &Identity,
     clients: ClientCertificates,
     listener: TcpListener,
@@ -337,7 +338,7 @@ fn start_etcd_listener(
         config: identity.current(|authority, leaf| authority.server_config(leaf, &["h2", "http/1.1"]))?,
         admit: Arc::new(move |certificates| may_use_the_store(policy_loaded.is_cancelled(), &clients, certificates)),
     };
-    let front = etcd::router(store).with_routes(health.routes()).with_refusals_after(shared.policy_loaded());
+    let front = etcd::router(store).with_routes(routes).with_refusals_after(shared.policy_loaded());
     Ok(member::spawn_listener(etcd::serve(front, listener, Some(tls), group.token())))
 }
 

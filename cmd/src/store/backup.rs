@@ -80,7 +80,8 @@ impl Prepared {
                 clock::sleep(std::time::Duration::from_secs(1)).await;
             }
             // A restore starts a new history, whose changes must not continue the old one's.
-            backups.start(((raft.history_id() ^ store.options().cluster_id) as u32).max(1));
+            let cluster = ((raft.history_id() ^ store.options().cluster_id) as u32).max(1);
+            backups.start(cluster, raft, None);
             let mut state = backups.state();
             loop {
                 let now = state.borrow_and_update().clone();

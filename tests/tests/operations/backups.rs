@@ -3,7 +3,7 @@
 
 use pintle_base::testing::skip;
 
-use crate::operations::servers::{Servers, contains, now, refused};
+use crate::operations::servers::{ENCRYPTION, Servers, contains, now, refused};
 
 pub const LEDGER: &str = "
 apiVersion: apps/v1
@@ -93,6 +93,7 @@ fn the_secret_selects_the_cluster_in_a_shared_directory() {
 #[test]
 fn a_cluster_goes_back_to_any_moment() {
     let servers = Servers::found("a", "");
+    servers.write("secret", &servers.at('a', "backup secret").ok());
     servers.create('a', "deleted");
     until_recorded(&servers, 'a');
     servers.create('a', "early");
@@ -108,13 +109,129 @@ fn a_cluster_goes_back_to_any_moment() {
         servers.run(&format!("restore {line} --directory a")).ok();
         servers.start("a");
         assert_eq!(servers.config_maps('a'), wanted);
+        servers.until("the new history has an interval", || intervals(&servers, 'a').len() > 1);
         servers.kill("a");
     }
 
+    let listed = servers.run("backup list a/data/backups --secret-file secret").ok();
+    contains(&listed, "restored from");
+    refused(servers.run(&format!("restore copy --to {} --directory a", now())), 3, "the last recorded moment is");
+
     // The segment with the first changes.
-    servers.shell("rm $(ls copy/changes/* | sed -n 2p)").ok();
+    servers.shell("rm $(ls copy/changes/* | sed -n 1p)").ok();
     contains(&servers.run("restore copy --directory a").stderr, "later ones are lost");
-    refused(servers.run(&format!("restore copy --to {} --directory a", now())), 3, "lacks changes after");
+    refused(servers.run(&format!("restore copy --to {moment} --directory a")), 3, "cannot be restored");
+}
+
+/// The intervals of `pintle backup list` at the server `name`.
+fn intervals(servers: &Servers, name: char) -> Vec<(String, String)> {
+    let listed = servers.at(name, "backup list").stdout;
+    let rows = listed.lines().skip_while(|line| !line.starts_with("RESTORABLE")).skip(1);
+    let ends = |row: &str| {
+        let mut cells = row.split_whitespace().map(str::to_owned);
+        cells.next().zip(cells.next())
+    };
+    rows.filter_map(ends).collect()
+}
+
+#[test]
+fn downtime_of_one_server_is_restored_from_the_others_or_refused() {
+    let servers = Servers::found("abc", "");
+    servers.kubectl('a', "create namespace shop").ok();
+    servers.kubectl('a', "-n shop create configmap prices --from-literal version=old").ok();
+    "abc".chars().for_each(|name| until_recorded(&servers, name));
+    servers.stop("c");
+    servers.until("a write succeeds", || {
+        servers.kubectl('a', r#"-n shop patch configmap prices -p {"data":{"version":"new"}}"#).code == 0
+    });
+    until_recorded(&servers, 'a');
+    let moment = now();
+    servers.start("c");
+    servers.kubectl('a', "-n shop delete configmap prices").ok();
+
+    servers.at('c', &format!("restore --namespace shop --to {moment}")).ok();
+    assert_eq!(servers.kubectl('a', "-n shop get configmap prices -o jsonpath={.data.version}").ok(), "new");
+    contains(&servers.at('c', "backup list").ok(), "server/a");
+    contains(&servers.at('c', "status").stdout, "Any moment from");
+
+    until_recorded(&servers, 'c');
+    servers.stop("abc");
+    refused(servers.run(&format!("restore --to {moment} --directory c")), 3, "the nearest moments that can are");
+}
+
+#[test]
+fn damaged_files_are_replaced_by_those_of_another_server() {
+    let servers = Servers::found("ab", "backup: {directory: HOME/shared}");
+    servers.create('a', "kept");
+    servers.until("both servers have a backup", || servers.shell("ls shared/*-a_* shared/*-b_*").code == 0);
+    servers.create('a', "last");
+    servers.kubectl('b', "get configmap last").ok();
+    servers.stop("ab");
+
+    servers.shell("truncate --size=-1 shared/*-b_* shared/*/*-b_*").ok();
+    let restored = servers.run("restore --to latest --directory a");
+    contains(&restored.stderr, "truncated or was modified");
+    restored.ok();
+    servers.start("a");
+    assert_eq!(servers.config_maps('a'), "kept last");
+}
+
+#[test]
+fn restore_keeps_revocations_and_encryption() {
+    let servers = Servers::found("a", "");
+    servers.write("ann", &servers.at('a', "user add ann --role cluster-admin").ok());
+    servers.kubectl_as("ann", "create secret generic db --from-literal password=hunter2").ok();
+    servers.at('a', "backup save early.backup").ok();
+    servers.until("a restore is possible", || !intervals(&servers, 'a').is_empty());
+    let moment = now();
+    servers.at('a', "user revoke ann").ok();
+    servers.at('a', "rotate encryption-key").ok();
+
+    for source in [format!("--to {moment}"), "early.backup".to_owned()] {
+        servers.stop("a");
+        let restored = servers.run(&format!("restore {source} --directory a"));
+        contains(&restored.stderr, "stay revoked: ann");
+        restored.ok();
+        servers.start("a");
+
+        servers.kubectl_as("ann", "auth whoami").fails();
+        contains(&servers.kubectl('a', "get secret db -o yaml").ok(), "aHVudGVyMg==");
+        let line = "get /registry/secrets/default/db --print-value-only";
+        let stored = crate::operations::credentials::store(&servers, 'a', "a/admin.kubeconfig", line).ok();
+        assert!(stored.starts_with("k8s:enc:"), "{source}: {stored}");
+    }
+}
+
+#[test]
+fn secrets_are_readable_after_a_key_change_in_the_file() {
+    let servers = Servers::found("a", "security: {encryption-provider-config: HOME/encryption.yaml}");
+    servers.write("secret", &servers.at('a', "backup secret").ok());
+    servers.kubectl('a', "create secret generic db --from-literal password=hunter2").ok();
+    servers.until("a restore is possible", || !intervals(&servers, 'a').is_empty());
+    let moment = now();
+
+    let one = "{name: one, secret: c2l4dGVlbiBieXRlIGtleQ==}";
+    let two = "{name: two, secret: YW5vdGhlciAxNiBieXRlcw==}";
+    for keys in [format!("{two}, {one}"), two.to_owned()] {
+        servers.stop("a");
+        servers.write("encryption.yaml", &ENCRYPTION.replace(one, &keys));
+        servers.start("a");
+        servers.kubectl('a', &format!("label secret db --overwrite keys={}", keys.len())).ok();
+    }
+    servers.create('a', "last");
+    until_recorded(&servers, 'a');
+    servers.kill("a");
+    servers.shell("mv a/data/backups backups; rm encryption.yaml").ok();
+
+    for time in [moment.as_str(), "latest"] {
+        servers.kill("a");
+        servers.shell("rm -r a").ok();
+        let machine = format!("--name a --address {} --directory a --data-dir a/data", servers.address('a'));
+        servers.run(&format!("restore backups --to {time} --secret-file secret {machine}")).ok();
+        assert!(!servers.read("a/shared/encryption-provider-config").contains(one), "the retired key is back");
+        servers.start("a");
+        contains(&servers.kubectl('a', "get secret db -o yaml").ok(), "aHVudGVyMg==");
+    }
 }
 
 #[test]
@@ -221,6 +338,11 @@ fn a_full_disk_fails_the_backup_and_not_the_server() {
     refused(servers.at('a', "backup save"), 1, "MiB are free on its disk");
     refused(servers.at('a', "restore --namespace default --to latest"), 1, "has not recorded the changes");
     servers.create('a', "still-written");
+
+    servers.at('a', "rotate encryption-key").ok();
+    servers.at('a', "backup save rescued.backup").ok();
+    servers.write("secret", &servers.at('a', "backup secret").ok());
+    servers.run("backup verify rescued.backup --secret-file secret").ok();
 }
 
 pub const SHOP: &str = "

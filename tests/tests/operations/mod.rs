@@ -14,6 +14,7 @@ mod life;
 mod local;
 mod manual;
 mod membership;
+mod model;
 mod progress;
 mod rotation;
 mod s3;

@@ -151,8 +151,8 @@ fn token_secrets_restored_from_before_a_rotation_are_renewed_with_the_current_ke
     servers.until("the Secret has a valid token again", is_token_accepted);
     assert!(servers.read("a/pki/sa.key") == key, "the rotation has made another key");
 
-    // A single file does not say what was rotated after it.
-    contains(&restore(&servers, "early.backup"), "repeat each later `pintle rotate`");
+    // The server's own key records say what was rotated after a single file.
+    contains(&restore(&servers, "early.backup"), "token Secrets are signed with an earlier key");
     servers.at('a', "rotate service-account-key --grace 0").ok();
     servers.until("the Secret has a valid token once more", is_token_accepted);
 }

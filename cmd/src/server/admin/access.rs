@@ -6,6 +6,7 @@
 use pintle_api::status::Status;
 use pintle_apiserver::types::Decision;
 use pintle_apiserver::{RequestInfo, UserInfo};
+use pintle_cluster::backup::restorable;
 use pintle_common::admin_api;
 
 use super::{Routes, forbidden};
@@ -68,6 +69,7 @@ impl Routes {
 fn needs_only_url(verb: &str, collection: &str, name: Option<&str>) -> bool {
     matches!(
         (verb, collection, name),
-        ("get", "" | admin_api::BACKUPS, None) | ("post", admin_api::USERS | admin_api::KUBEADM, None)
+        ("get", "" | admin_api::BACKUPS | restorable::PATH, None)
+            | ("post", admin_api::USERS | admin_api::KUBEADM, None)
     )
 }

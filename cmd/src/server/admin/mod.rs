@@ -27,6 +27,7 @@ use pintle_apiserver::types::{Request, Response};
 use pintle_apiserver::{ApiServer, RequestInfo, UserInfo};
 use pintle_base::clock;
 use pintle_base::task::Group;
+use pintle_cluster::backup::restorable;
 use pintle_cluster::coordinator::Coordinator;
 use pintle_cluster::parts::Parts;
 use pintle_cluster::upgrade;
@@ -99,9 +100,10 @@ impl Routes {
             ("PUT", admin_api::SETTINGS, None) => json(self.change_settings(decode(body).await?).await?),
             ("POST", admin_api::TOKENS, None) => json(self.create_token(decode(body).await?).await?),
             ("POST", admin_api::KUBEADM, None) => json(self.prepare_kubeadm(&user).await?),
-            ("GET", admin_api::BACKUPS, None) => json(self.list_backups().await),
+            ("GET", restorable::PATH, None) => json(self.restorable().await),
+            ("GET", admin_api::BACKUPS, None) => json(self.list_backups().await?),
             ("GET", admin_api::BACKUPS, Some(name)) => self.download_backup(name).await,
-            ("POST", admin_api::BACKUPS, None) => Ok(self.save_backup()),
+            ("POST", admin_api::BACKUPS, None) => Ok(self.save_backup(body).await),
             ("POST", admin_api::BACKUP_SECRET, None) => json(self.backup_secret()?),
             ("POST", admin_api::RESTORES, None) => self.restore_namespace(user, decode(body).await?),
             ("GET", admin_api::USERS, None) => json(self.list_users().await?),

@@ -122,9 +122,11 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
          repair view
          shared
          api_address::plan api_address
+         backup::name backup::catalogue backup::restorable
          health::plan health
-         backup::plan backup::settings backup::listing backup::owner backup::file backup::service backup::shipper
-         backup::tasks backup
+         backup::plan backup::settings backup::listing backup::owner backup::sink backup::file backup::peers
+         backup::copies backup::recorder backup::clock backup::service backup::pruning backup::uploads backup::keys
+         backup::saving backup::shipper backup::sharing backup::repair backup::tasks backup
          parts
          coordinator record
          upgrade::plan upgrade

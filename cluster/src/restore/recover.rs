@@ -1,0 +1,222 @@
+//! Rebuilds a past state as a plain snapshot, with the newest keys. Restores, exports and verification begin here.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, anyhow};
+use futures::future::join_all;
+use pintle_backup::Secret;
+use pintle_backup::name::BackupName;
+use pintle_common::admin_api::BackupList;
+
+use super::lookup::Found;
+pub use super::lookup::{Point, Recovery};
+pub use super::newest_keys::NewestKeys;
+use super::{newest_keys, replica};
+use crate::backup::catalogue::{HistoryId, Moment};
+use crate::backup::copies::{Copies, Damage, DamageKind};
+use crate::backup::file::{self, Manifest};
+use crate::backup::name::FileName;
+use crate::backup::restorable::Listing;
+use crate::data_dir::Scratch;
+use crate::limits;
+
+/// The damaged copies that the warnings name.
+const NAMED_DAMAGE: usize = 3;
+
+/// What a command restores.
+#[derive(Clone, Debug)]
+pub enum Wanted {
+    Moment(Moment),
+    /// A backup as it is, without the changes since.
+    Backup(BackupName),
+}
+
+pub struct Recovered {
+    /// In the scratch directory.
+    pub snapshot: PathBuf,
+    /// The backup that it is based on.
+    pub backup: BackupName,
+    pub manifest: Manifest,
+    pub point: Point,
+    pub keys: NewestKeys,
+    /// For the operator. Damaged copies are in [`Recovery::damage_warnings`].
+    pub warnings: Vec<String>,
+}
+
+impl Recovery<'_> {
+    pub async fn recover(&mut self, wanted: &Wanted) -> Result<Recovered> {
+        let (found, keys) = self.find_with_keys(wanted, &|_| true).await?;
+        let Found { point, base, changes, warnings } = found;
+
+        let snapshot = self.base_path();
+        if !changes.is_empty() {
+            self.unpacked = None;
+            let summary = format!("{} keys changed", changes.len());
+            let directory = Scratch::new(self.scratch.join("replay"))?;
+            self.show("replay", replica::patch(&snapshot, changes, &directory.join("data"), &snapshot), &summary)
+                .await?;
+        }
+        Ok(Recovered { snapshot, backup: base.name, manifest: base.manifest, point, keys, warnings })
+    }
+
+    /// The keys and revocations in these backups, for data from another source.
+    pub async fn newest_keys(&mut self) -> (NewestKeys, Option<String>) {
+        if self.copies.names(self.cluster).is_empty() {
+            return (NewestKeys::default(), None);
+        }
+        let (sources, warning) = self.key_sources(self.history).await;
+        (newest_keys::combine(sources, None, 0), warning)
+    }
+
+    pub(super) async fn find_with_keys(
+        &mut self,
+        wanted: &Wanted,
+        is_wanted: super::lookup::KeyFilter<'_>,
+    ) -> Result<(Found, NewestKeys)> {
+        let history = match wanted {
+            Wanted::Moment(moment) => Some(self.plan(*moment, self.history)?.history),
+            Wanted::Backup(name) => self.copies.catalogue(self.cluster).history_of(name),
+        };
+
+        let progress = self.progress.take();
+        let step = progress.map(|progress| (progress, progress.begin("keys")));
+        let (sources, warning) = match &step {
+            Some((progress, step)) => progress.during(step, self.key_sources(history)).await,
+            None => self.key_sources(history).await,
+        };
+        if let Some((progress, step)) = step {
+            progress.done(step, &format!("{} records", sources.len()));
+        }
+        self.progress = progress;
+
+        let mut found = match wanted {
+            Wanted::Moment(moment) => self.find(*moment, self.history, is_wanted).await?,
+            Wanted::Backup(name) => self.find_backup(name, history).await?,
+        };
+        // A standalone store has no keys that a restore could set back.
+        if found.base.manifest.bundle.is_some() {
+            found.warnings.extend(warning);
+        }
+        let keys = newest_keys::combine(sources, found.base.manifest.bundle.clone(), found.base.revision);
+        Ok((found, keys))
+    }
+
+    async fn find_backup(&mut self, name: &BackupName, history: Option<HistoryId>) -> Result<Found> {
+        let Ok(base) = self.open(name).await? else {
+            let cause = self.copies.damage().last().map(ToString::to_string);
+            return Err(anyhow!(cause.unwrap_or_else(|| format!("there is no backup {name}"))));
+        };
+
+        let mut warnings = Vec::new();
+        // A cluster gets its id with its first writes.
+        if base.manifest.cluster == 0 && base.revision <= 1 {
+            warnings.push("this backup has no keys; choose a later one from `pintle backup list`".to_owned());
+        }
+        if let Ok(latest) = self.plan(Moment::Latest, history)
+            && latest.revision > base.revision
+        {
+            warnings.push(format!(
+                "this leaves out the changes recorded up to {:.0}; to include them, repeat it with `--to latest`",
+                latest.time
+            ));
+        }
+
+        let point = Point { history: history.unwrap_or(HistoryId(0)), revision: base.revision, time: name.time };
+        Ok(Found { point, base, changes: BTreeMap::new(), warnings })
+    }
+
+    /// Reads every copy of every file of the cluster. [`Copies::damage`] then has all that fail,
+    /// and the catalogue offers only what the others restore.
+    pub async fn find_damage(&mut self) -> Result<()> {
+        let names: Vec<FileName> = self.copies.names(self.cluster).into_iter().cloned().collect();
+        let (backups, others): (Vec<FileName>, Vec<FileName>) = names.into_iter().partition(FileName::is_backup);
+        let summary = format!("{} backups and {} other files", backups.len(), others.len());
+
+        let check = async {
+            let mut failures = Vec::new();
+            for names in others.chunks(limits::PARALLEL_SEGMENTS) {
+                failures.extend(join_all(names.iter().map(|name| self.check_file(name))).await.into_iter().flatten());
+            }
+            for name in &backups {
+                failures.extend(self.check_backup(name).await?);
+            }
+            anyhow::Ok(failures)
+        };
+        for damage in self.show("files", check, &summary).await? {
+            self.copies.exclude(damage);
+        }
+        Ok(())
+    }
+
+    async fn check_file(&self, name: &FileName) -> Vec<Damage> {
+        let mut failures = Vec::new();
+        for holder in self.copies.holders(name) {
+            failures.extend(holder.read(name, &self.secret).await.err());
+        }
+        failures
+    }
+
+    async fn check_backup(&self, name: &FileName) -> Result<Vec<Damage>> {
+        let download = self.scratch.join("download");
+        let mut failures = Vec::new();
+        for holder in self.copies.holders(name) {
+            let path = match holder.fetch(name, &download, &|_| ()).await {
+                Ok(path) => path,
+                Err(damage) => {
+                    failures.push(damage);
+                    continue;
+                }
+            };
+
+            let secret = self.secret.clone();
+            let checked = tokio::task::spawn_blocking(move || file::check_backup(&path, &secret)).await;
+            if let Err(error) = checked.context("check a backup")? {
+                failures.push(holder.damage(name, DamageKind::of_content(&error), &error));
+            }
+        }
+        Ok(failures)
+    }
+
+    /// Names the first copies that could not be read. One that was deleted meanwhile has merely expired.
+    pub fn damage_warnings(&self) -> Vec<String> {
+        let failures: Vec<&Damage> = self.copies.damage().iter().filter(|it| it.kind != DamageKind::Missing).collect();
+        let mut warnings: Vec<String> = failures.iter().take(NAMED_DAMAGE).map(|it| format!("skipped: {it}")).collect();
+        if failures.len() > NAMED_DAMAGE {
+            warnings.push(format!("skipped {} more unreadable files", failures.len() - NAMED_DAMAGE));
+        }
+        warnings
+    }
+
+    /// Whether the secret opens the cluster's files. A few are tried, since a corrupt header looks like another secret.
+    /// `None` if none can be read.
+    pub async fn has_right_secret(&self) -> Option<bool> {
+        const ATTEMPTS: usize = 3;
+        let mut outcome = None;
+        for name in self.copies.names(self.cluster).into_iter().take(ATTEMPTS) {
+            let failures = match name {
+                FileName::Backup(_) => self.check_backup(name).await.ok()?,
+                _ => self.check_file(name).await,
+            };
+            if failures.len() < self.copies.holders(name).len() {
+                return Some(true);
+            }
+            if failures.iter().any(|damage| damage.kind == DamageKind::WrongSecret) {
+                outcome = Some(false);
+            }
+        }
+        outcome
+    }
+}
+
+/// What `pintle backup list` shows. With the `secret`, it includes the parents of the histories.
+pub async fn listing(mut copies: Copies, errors: Vec<String>, secret: Option<Secret>) -> Listing {
+    let mut listing = Listing { files: BackupList { backups: copies.backups(), errors }, ..Listing::default() };
+    for cluster in copies.clusters() {
+        listing.intervals.extend(copies.catalogue(cluster).intervals());
+        if let Some(secret) = &secret {
+            listing.histories.extend(newest_keys::histories(&mut copies, cluster, secret).await);
+        }
+    }
+    listing
+}

@@ -1,0 +1,104 @@
+//! Carries later revocations of users over into restored data, so that going back to before an intrusion does not
+//! readmit the intruder.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use bytes::Bytes;
+use serde_json::Value;
+
+use crate::blocking::blocking;
+use crate::shared;
+use crate::view::REVOKED;
+
+const BINDING_PREFIXES: [&[u8]; 2] = [b"/registry/clusterrolebindings/", b"/registry/rolebindings/"];
+/// How `pintle user add` begins the names of its bindings, which `pintle user revoke` deletes.
+const BINDING_NAME: &str = "pintle:user:";
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct CarriedOver {
+    pub users: Vec<String>,
+    pub changes: BTreeMap<Bytes, Option<Bytes>>,
+}
+
+/// The changes that apply `revoked` to `snapshot`, as far as it lacks them.
+pub async fn carry_over(snapshot: &Path, revoked: BTreeMap<String, u64>) -> Result<CarriedOver> {
+    if revoked.is_empty() {
+        return Ok(CarriedOver::default());
+    }
+
+    let snapshot = snapshot.to_owned();
+    blocking(move || {
+        let prefix = revocation_key("");
+        let mut stored = BTreeMap::new();
+        let scanned = pintle_store::snapshot::scan(&snapshot, &mut |key, value| {
+            if key.starts_with(&prefix) || BINDING_PREFIXES.iter().any(|prefix| key.starts_with(prefix)) {
+                stored.insert(key, value);
+            }
+        });
+        scanned.context("read the revocations in the restored data")?;
+        Ok(plan(&stored, &revoked))
+    })
+    .await
+}
+
+fn plan(stored: &BTreeMap<Bytes, Option<Bytes>>, revoked: &BTreeMap<String, u64>) -> CarriedOver {
+    let mut carried = CarriedOver::default();
+    for (user, until) in revoked {
+        let key = revocation_key(user);
+        let value = stored.get(&key).and_then(Option::as_ref);
+        // Servers take an unreadable time for the latest one.
+        let known = value.map(|value| String::from_utf8_lossy(value).parse().unwrap_or(u64::MAX));
+        if known < Some(*until) {
+            carried.changes.insert(key, Some(until.to_string().into()));
+            carried.users.push(user.clone());
+        }
+    }
+
+    for (key, value) in stored {
+        let Some(binding) = value.as_ref().and_then(|value| serde_json::from_slice::<Value>(value).ok()) else {
+            continue;
+        };
+        let name = binding["metadata"]["name"].as_str().unwrap_or_default();
+        let user = binding["subjects"][0]["name"].as_str().unwrap_or_default();
+        if name.starts_with(&format!("{BINDING_NAME}{user}:")) && carried.users.iter().any(|it| it == user) {
+            carried.changes.insert(key.clone(), None);
+        }
+    }
+    carried
+}
+
+fn revocation_key(user: &str) -> Bytes {
+    format!("{}{REVOKED}{user}", shared::PREFIX).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn binding(name: &str, user: &str) -> (Bytes, Option<Bytes>) {
+        let object = serde_json::json!({"metadata": {"name": name}, "subjects": [{"name": user}]});
+        (format!("/registry/clusterrolebindings/{name}").into(), Some(object.to_string().into()))
+    }
+
+    #[test]
+    fn only_later_revocations_are_applied_and_take_their_bindings() {
+        let stored = BTreeMap::from([
+            (revocation_key("ann"), Some("100".into())),
+            (revocation_key("bob"), Some("200".into())),
+            binding("pintle:user:ann:view", "ann"),
+            binding("pintle:user:ann:b:view", "ann:b"),
+            binding("pintle:user:bob:view", "bob"),
+            binding("auditors", "ann"),
+        ]);
+        let revoked = BTreeMap::from([("ann".to_owned(), 150), ("bob".to_owned(), 200), ("eve".to_owned(), 50)]);
+
+        let want = BTreeMap::from([
+            (revocation_key("ann"), Some("150".into())),
+            (revocation_key("eve"), Some("50".into())),
+            (binding("pintle:user:ann:view", "ann").0, None),
+        ]);
+        assert_eq!(plan(&stored, &revoked), CarriedOver { users: vec!["ann".into(), "eve".into()], changes: want });
+    }
+}
