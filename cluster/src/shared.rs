@@ -8,6 +8,7 @@ use pintle_apiserver::endpoints::edge::ClientCertificates;
 use pintle_apiserver::storage::encryption::Encryption;
 use pintle_base::task::Group;
 use pintle_base::{clock, rng};
+use pintle_common::config::MemberConfig;
 use pintle_common::exit::{self, Exit};
 use pintle_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pintle_proto::etcdserverpb::{
@@ -20,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::data_dir::FORMAT;
 use crate::settings::Settings;
-use crate::view::{FORMAT_KEY, ID, ROTATION, Rotation, SERVERS, SETTINGS, ServerRecord, View};
+use crate::view::{FORMAT_KEY, History, ID, ROTATION, Rotation, SERVERS, SETTINGS, ServerRecord, View};
 
 pub(crate) const PREFIX: &str = "/pintle/cluster/";
 const PREFIX_END: &str = "/pintle/cluster0";
@@ -155,6 +156,10 @@ impl Shared {
         self.view().cluster_id
     }
 
+    pub fn history(&self) -> History {
+        History { id: self.raft.history_id(), branch: self.view().branch.clone() }
+    }
+
     pub fn key_conflicts(&self) -> Vec<String> {
         self.view().key_conflicts(&self.raft.status())
     }
@@ -227,8 +232,10 @@ impl Shared {
     /// Stores this server's record if it has changed. The leader also deletes those of removed servers.
     pub(crate) async fn publish(&self, record: &ServerRecord) -> Result<()> {
         let (view, status) = (self.view(), self.raft.status());
-        if view.servers.get(&status.id) != Some(record) {
-            self.put(&format!("{SERVERS}{}", status.id), serde_json::to_string(record)?).await?;
+        let member = status.peer(status.id).map(MemberConfig::from_peer);
+        let record = ServerRecord { member, history: self.raft.history_id(), ..record.clone() };
+        if view.servers.get(&status.id) != Some(&record) {
+            self.put(&format!("{SERVERS}{}", status.id), serde_json::to_string(&record)?).await?;
         }
         for id in view.servers.keys().filter(|id| status.is_leader() && status.peer(**id).is_none()) {
             let key = format!("{PREFIX}{SERVERS}{id}").into();

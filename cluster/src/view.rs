@@ -3,6 +3,7 @@
 //! | key | value |
 //! |---|---|
 //! | `id` | a random number that names the cluster's backups |
+//! | `branch` | the [`Branch`] at which a restore began this history |
 //! | `settings/KEY` | a setting that must be the same on all servers |
 //! | `servers/ID` | a [`ServerRecord`] |
 //! | `revoked/USER` | the time up to which the user's certificates are revoked |
@@ -15,10 +16,12 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use jiff::Timestamp;
 use pintle_apiserver::endpoints::edge::CertificatePolicy;
 use pintle_apiserver::skew;
 use pintle_apiserver::storage::encryption::NO_KEY;
 use pintle_common::admin_api::BackupState;
+use pintle_common::config::MemberConfig;
 use pintle_common::pki::rotation::KeyKind;
 use pintle_raft as raft;
 use serde::{Deserialize, Serialize};
@@ -27,6 +30,7 @@ use crate::data_dir::FORMAT;
 use crate::settings::Settings;
 
 pub(crate) const ID: &str = "id";
+pub(crate) const BRANCH: &str = "branch";
 pub const SETTINGS: &str = "settings/";
 pub(crate) const SERVERS: &str = "servers/";
 pub const REVOKED: &str = "revoked/";
@@ -34,6 +38,31 @@ pub const RENEW_UNTIL: &str = "renew-until";
 pub(crate) const ROTATION: &str = "rotation";
 pub(crate) const FORMAT_KEY: &str = "format";
 pub(crate) const PROBE: &str = "probe";
+
+/// The point at which a restore began a history, as in a PostgreSQL timeline's history file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct Branch {
+    /// Raft's id of the history that was restored; 0 if it is unknown.
+    pub parent: u64,
+    /// The parent's last revision that this history has.
+    pub revision: i64,
+    /// The restored moment, if the source records times.
+    pub time: Option<Timestamp>,
+    pub restored_at: Timestamp,
+    /// Every history that descends from a rehearsal is one, too.
+    pub is_rehearsal: bool,
+}
+
+/// The history that a server belongs to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct History {
+    /// Raft's history id; 0 in a cluster that is older than these ids.
+    pub id: u64,
+    /// `None` for a cluster that was never restored.
+    pub branch: Option<Branch>,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -93,6 +122,9 @@ pub struct ServerRecord {
     /// The controllers and admission plugins that are turned off, and `scheduler` if that is.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub disabled: Vec<String>,
+    /// Its addresses, and Raft's history id. A snapshot has neither, and a restore needs both.
+    pub member: Option<MemberConfig>,
+    pub history: u64,
 }
 
 /// A decoded snapshot of all shared keys.
@@ -100,6 +132,7 @@ pub struct ServerRecord {
 pub struct View {
     /// 0 until the first server has chosen it.
     pub cluster_id: u32,
+    pub branch: Option<Branch>,
     pub settings: BTreeMap<String, String>,
     pub servers: BTreeMap<u64, ServerRecord>,
     pub policy: CertificatePolicy,
@@ -129,10 +162,17 @@ impl View {
             self.format = value.parse().ok()?;
         } else if key == PROBE {
             value.clone_into(&mut self.probe);
+        } else if key == BRANCH {
+            self.branch = Some(serde_json::from_str(value).ok()?);
         } else if key == ID {
             self.cluster_id = value.parse().ok()?;
         }
         Some(())
+    }
+
+    /// Whether this is the data of a rehearsal.
+    pub fn is_rehearsal(&self) -> bool {
+        self.branch.as_ref().is_some_and(|branch| branch.is_rehearsal)
     }
 
     /// The records of the current members, by name.
