@@ -28,4 +28,5 @@ pub mod shared;
 #[cfg(test)]
 mod simulation;
 pub mod upgrade;
+pub mod verify;
 pub mod view;

@@ -118,7 +118,7 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
     (
         "cluster",
         "blocking bundle errors identity limits member settings
-         data_dir
+         data_dir verify::keys verify::objects
          repair view
          shared
          api_address::plan api_address
