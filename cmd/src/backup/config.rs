@@ -52,7 +52,7 @@ pub(super) struct S3Config {
     /// The region of the bucket. Default: `us-east-1`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) region: Option<String>,
-    /// A file with the access keys. Default: the server's environment variables.
+    /// A file with the access keys, which is read again before each request. Default: the server's environment variables.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) credentials_file: Option<PathBuf>,
     /// The CA of the endpoint's certificate. Default: the CAs that the machine trusts.
@@ -94,7 +94,7 @@ impl S3Config {
     pub(super) fn bucket(&self) -> Result<Bucket> {
         let read = |path: &Path| text::read(path).with_context(|| format!("read {}", path.display()));
         let credentials = match &self.credentials_file {
-            Some(path) => Credentials::from_file(&read(path)?),
+            Some(path) => Credentials::from_file(&read(path)?).map(|credentials| credentials.following(path)),
             None => Credentials::from_variables(&|name| std::env::var(name).ok()),
         };
         let credentials = credentials.context(
