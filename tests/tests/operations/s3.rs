@@ -1,55 +1,22 @@
-//! All servers and their disks are lost; a real S3 server and the secret bring the cluster back.
+//! Backups in a real S3 server, over TLS.
 
+use std::io::{self, BufRead, BufReader, Write};
+use std::net::{TcpListener, TcpStream};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use pintle_base::testing::skip;
-use pintle_tests::{can_run_containers, free_ports, pintle, ran, tools};
+use pintle_tests::{can_run_containers, pintle, ran};
 
 use crate::operations::clients::Clients;
+use crate::operations::seaweed::{self, Seaweed};
 use crate::operations::servers::{Servers, contains, refused};
 use crate::operations::site::Site;
 
-const CREDENTIALS: &str = "AWS_ACCESS_KEY_ID=pintle\nAWS_SECRET_ACCESS_KEY=hunter2\n";
-const IDENTITIES: &str = r#"{"identities": [{"name": "pintle", "actions": ["Admin", "Read", "Write", "List"],
-    "credentials": [{"accessKey": "pintle", "secretKey": "hunter2"}]}]}"#;
-
-/// SeaweedFS on loopback, as the process `s`.
-struct Weed {
-    line: String,
-    endpoint: String,
-}
-
-impl Weed {
-    fn new(servers: &Servers) -> Self {
-        servers.write("identities.json", IDENTITIES);
-        servers.write("credentials", CREDENTIALS);
-        let ports = free_ports(8);
-        let flags = ["s3", "master", "volume", "filer"]
-            .into_iter()
-            .flat_map(|part| [format!("{part}.port"), format!("{part}.port.grpc")]);
-        let flags: String = flags.zip(&ports).map(|(flag, port)| format!(" -{flag}={port}")).collect();
-        let line = format!(
-            "server -s3 -ip=127.0.0.1 -dir=weed -s3.config=identities.json -master.telemetry=false -s3.port.iceberg=0 \
-             -master.volumeSizeLimitMB=100 -volume.max=20 -filer.localSocket=filer.sock -s3.localSocket=s3.sock{flags}"
-        );
-        Self { line, endpoint: format!("http://127.0.0.1:{}", ports[0]) }
-    }
-
-    fn start(&self, servers: &Servers) {
-        servers.shell("mkdir -p weed").ok();
-        servers.spawn_with('s', &tools().join("seaweedfs/bin/weed"), &self.line);
-        let put = format!(
-            "curl -fsS --noproxy '*' --aws-sigv4 aws:amz:us-east-1:s3 --user pintle:hunter2 -X PUT {}/backups",
-            self.endpoint
-        );
-        servers.until("the bucket exists", || servers.shell(&put).code == 0);
-    }
-}
-
 #[test]
 fn a_bucket_and_the_secret_bring_a_lost_cluster_back() {
-    if !tools().join("seaweedfs/bin/weed").exists() {
-        return skip("SeaweedFS is missing; `make setup` installs it with micromamba or conda");
+    if !Seaweed::is_installed() {
+        return skip(seaweed::MISSING);
     }
     if let Err(reason) = can_run_containers() {
         return skip(reason);
@@ -57,18 +24,18 @@ fn a_bucket_and_the_secret_bring_a_lost_cluster_back() {
     let objects: usize = std::env::var("PINTLE_OBJECTS").map_or(500, |text| text.parse().expect("a number"));
     let site = Site::new("s3", "abc", false);
     let servers = &site.servers;
-    let weed = Weed::new(servers);
-    let s3 = format!("{{url: 's3://backups/prod', endpoint: '{}', credentials-file: HOME/credentials}}", weed.endpoint);
+    let weed = Seaweed::new(servers);
+    let s3 = weed.setting();
     servers.init(
         "abc",
-        &format!("security: {{encryption-provider-config: HOME/encryption.yaml}}\nbackup: {{keep: 1, s3: {s3}}}"),
+        &format!("security: {{encryption-provider-config: HOME/encryption.yaml}}\nbackup: {{keep: 1, {s3}}}"),
     );
     servers.start("abc");
     servers.until("the status says that the bucket is away", || {
         servers.at('a', "status").stdout.contains("upload fails on a")
     });
     refused(servers.at('a', "backup save"), 1, "will retry the upload");
-    weed.start(servers);
+    weed.start();
     servers.until("the uploads have caught up", || servers.at('a', "status").code == 0);
     site.run_workload("abc");
     let (workload, operator) =
@@ -102,21 +69,17 @@ fn a_bucket_and_the_secret_bring_a_lost_cluster_back() {
         .ok()
         .parse()
         .expect("revision");
-    let list = format!(
-        "curl -fsS --noproxy '*' --aws-sigv4 aws:amz:us-east-1:s3 --user pintle:hunter2 {}/backups",
-        weed.endpoint
-    );
-    servers.until("the change is in the bucket", || {
-        let keys = servers.shell(&list).stdout;
-        keys.split("/changes/").skip(1).filter_map(|name| name.split('-').nth(2)?.parse().ok()).max() >= Some(revision)
-    });
+    let last_revision = |name: &String| name.strip_prefix("changes/")?.split('-').nth(2)?.parse::<u64>().ok();
+    servers
+        .until("the change is in the bucket", || weed.files().iter().filter_map(last_revision).max() >= Some(revision));
     println!("the change was in the bucket after {:?}", written.elapsed());
     servers.kill("abc");
     servers.shell("mv a/admin.kubeconfig old-admin; rm -r a b; mv c old; for f in encryption.yaml credentials; do mv $f old-$f; done").ok();
 
     let restore = |secret_key: &str| {
         let machine = format!("--name a --address {} --directory a --data-dir a/data", servers.address('a'));
-        let line = format!("restore s3://backups/prod --s3-endpoint {} --secret-file secret {machine}", weed.endpoint);
+        let bucket = format!("{} --s3-endpoint {} --s3-ca-file s3-ca.crt", seaweed::URL, weed.endpoint());
+        let line = format!("restore {bucket} --secret-file secret {machine}");
         ran(servers
             .command(&pintle(), &line)
             .env("AWS_ACCESS_KEY_ID", "pintle")
@@ -150,4 +113,85 @@ fn a_bucket_and_the_secret_bring_a_lost_cluster_back() {
     servers.spawn('c');
     contains(&servers.exits('c'), "another history");
     assert_eq!(servers.config_maps('a'), "after-the-backup after-the-restore");
+}
+
+#[test]
+fn uploads_survive_a_restart_of_the_bucket_and_follow_rotated_credentials() {
+    if !Seaweed::is_installed() {
+        return skip(seaweed::MISSING);
+    }
+    let servers = Servers::new();
+    let weed = Seaweed::new(&servers);
+    weed.start();
+    servers.write("credentials", &seaweed::CREDENTIALS.replace("hunter2", "revoked"));
+    servers.init("a", &format!("alerts: {{after: 1s}}\nbackup: {{{}}}", weed.setting()));
+    servers.start("a");
+
+    servers.until("the status names the file", || servers.at('a', "status").stdout.contains("no restart is needed"));
+    servers.until("an alert fires", || servers.at('a', "alerts").stdout.contains("BackupFailing"));
+    servers.write("credentials", seaweed::CREDENTIALS);
+    let first = servers.at('a', "backup save").ok();
+    weed.restart();
+    let second = servers.at('a', "backup save").ok();
+    servers.until("the alert is resolved", || servers.at('a', "alerts").code == 0);
+
+    let listed = servers.run(&format!("backup list {} {}", seaweed::URL, weed.flags())).ok();
+    contains(&listed, first.trim());
+    contains(&listed, second.trim());
+    let log = servers.read("a.log");
+    assert!(!log.contains("X-Amz") && !log.contains("hunter2"), "{log}");
+}
+
+#[test]
+fn bucket_is_reached_through_https_proxy_and_its_certificate_is_checked() {
+    if !Seaweed::is_installed() {
+        return skip(seaweed::MISSING);
+    }
+    let servers = Servers::new();
+    let weed = Seaweed::new(&servers);
+    weed.start();
+    servers.init("a", "");
+
+    let proxy = start_proxy(weed.port());
+    let flags = weed.flags().replace("127.0.0.1", seaweed::PROXIED_HOST);
+    let list = |flags: &str, login: &str| {
+        let mut command = servers.command(&pintle(), &format!("backup list {} {flags}", seaweed::URL));
+        command.env("HTTPS_PROXY", format!("http://{login}@127.0.0.1:{proxy}"));
+        ran(command.env_remove("NO_PROXY").env_remove("no_proxy"))
+    };
+    list(&flags, "me:right").ok();
+    for (failed, wanted) in [
+        (list(&flags, "me:wrong"), "the proxy refuses with HTTP 407"),
+        (list(&flags.replace("s3-ca.crt", "a/pki/ca.crt"), "me:right"), "check the S3 CA file"),
+    ] {
+        assert!(failed.code != 0 && failed.stderr.contains(wanted) && !failed.stderr.contains("me:"), "{failed:?}");
+    }
+}
+
+/// An HTTP proxy for the login `me:right`, whose tunnels all lead to `target` on loopback. Returns its port.
+fn start_proxy(target: u16) -> u16 {
+    let tunnel = move |mut client: TcpStream| -> io::Result<u64> {
+        let mut reader = BufReader::new(client.try_clone()?);
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") && reader.read_line(&mut head)? > 0 {}
+        let request = format!("CONNECT {}:{target} ", seaweed::PROXIED_HOST);
+        if !head.starts_with(&request) || !head.contains("Basic bWU6cmlnaHQ=") {
+            return client.write_all(b"HTTP/1.1 407 Log in\r\n\r\n").map(|()| 0);
+        }
+
+        let mut server = TcpStream::connect(("127.0.0.1", target))?;
+        let mut to_server = server.try_clone()?;
+        client.write_all(b"HTTP/1.1 200 OK\r\n\r\n")?;
+        thread::spawn(move || io::copy(&mut reader, &mut to_server));
+        io::copy(&mut server, &mut client)
+    };
+
+    let listener = TcpListener::bind("127.0.0.1:0").expect("bind");
+    let port = listener.local_addr().expect("address").port();
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            thread::spawn(move || tunnel(client));
+        }
+    });
+    port
 }
