@@ -18,6 +18,7 @@ mod model;
 mod progress;
 mod rotation;
 mod s3;
+mod seaweed;
 mod servers;
 mod site;
 mod status;
