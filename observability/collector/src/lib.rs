@@ -159,6 +159,16 @@ pub trait Server: Send + Sync + 'static {
     fn reported_damage<'a>(&'a self, _server: &'a str) -> BoxFuture<'a, Option<String>> {
         Box::pin(std::future::ready(None))
     }
+    /// Internal. What fails of this server's backups, such as `upload`. Verification is not included.
+    #[doc(hidden)]
+    fn failing_backup_jobs(&self) -> Vec<String> {
+        Vec::new()
+    }
+    /// Internal. Whether this server's verification of the backups has failed, or is overdue.
+    #[doc(hidden)]
+    fn has_unverified_backups(&self) -> bool {
+        false
+    }
     /// Internal. Whether the syncs of this server's Raft log are persistently slow, or have stalled.
     #[doc(hidden)]
     fn has_slow_syncs(&self) -> bool {

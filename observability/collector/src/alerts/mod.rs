@@ -141,6 +141,8 @@ impl Records {
             failing_components: Outage::all().into_iter().map(describe).collect(),
             failing_objects: failures::current(),
             damage: server.damage(),
+            failing_backup_jobs: server.failing_backup_jobs(),
+            has_unverified_backups: server.has_unverified_backups(),
             has_slow_syncs: server.has_slow_syncs(),
             has_frequent_elections: server.has_frequent_elections(),
         }

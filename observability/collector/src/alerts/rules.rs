@@ -37,6 +37,10 @@ pub(crate) struct HealthReport {
     pub has_frequent_elections: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub damage: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub failing_backup_jobs: Vec<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_unverified_backups: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -78,7 +82,7 @@ pub(super) struct Rule {
     pub next: &'static str,
 }
 
-pub(super) static RULES: [Rule; 19] = [
+pub(super) static RULES: [Rule; 21] = [
     Rule {
         name: "QuorumAtRisk",
         severity: "critical",
@@ -151,6 +155,18 @@ pub(super) static RULES: [Rule; 19] = [
         severity: "warning",
         check: certificates,
         next: "Renew it: docs/operate/keys.md. `pintle renew --for 0` on a server writes a new admin.kubeconfig.",
+    },
+    Rule {
+        name: "BackupFailing",
+        severity: "warning",
+        check: backup_jobs,
+        next: "`pintle status` has the cause. Until it is fixed, a restore may lack the latest changes.",
+    },
+    Rule {
+        name: "BackupUnverified",
+        severity: "warning",
+        check: verification,
+        next: "`pintle status` has the cause. See docs/operate/backup-verification.md.",
     },
     Rule {
         name: "BackupTooOld",
@@ -277,6 +293,19 @@ fn certificates(facts: &Facts) -> Option<String> {
     listed("Certificates expire soon", all.map(|one| format!("on {} for {}", day(one.ends), one.of)))
 }
 
+fn backup_jobs(facts: &Facts) -> Option<String> {
+    let mut failing = Vec::new();
+    for (name, report) in facts.reports() {
+        failing.extend(report.failing_backup_jobs.iter().map(|job| format!("{job} on {name}")));
+    }
+    listed("Backups fail", failing.into_iter())
+}
+
+fn verification(facts: &Facts) -> Option<String> {
+    let unverified = facts.reports().filter(|(_, report)| report.has_unverified_backups);
+    listed("The test restore has failed or is overdue", unverified.map(|(name, _)| name.to_owned()))
+}
+
 fn backup(facts: &Facts) -> Option<String> {
     let age = facts.now.saturating_sub(facts.last_backup.or(facts.founded)?);
     (!facts.backup_age.is_zero() && age > facts.backup_age.as_secs() as i64).then(|| match facts.last_backup {
@@ -399,6 +428,19 @@ mod tests {
         assert_eq!(check(None, 2), "BackupTooOld: No backup of this cluster is known.");
         assert_eq!(check(Some(9), 2), "BackupTooOld: The last backup was saved on 1970-01-01.");
         assert_eq!([check(Some(2 * 86_400), 2), check(None, 4), check(None, 0)], ["", "", ""]);
+    }
+
+    #[test]
+    fn failing_backup_jobs_and_verifications_are_alerts_of_their_own() {
+        let mut facts = servers("uuu");
+        facts.servers[1].1 =
+            Some(HealthReport { failing_backup_jobs: vec!["upload".into()], ..HealthReport::default() });
+        facts.servers[2].1 = Some(HealthReport { has_unverified_backups: true, ..HealthReport::default() });
+        assert_eq!(
+            firing(&facts),
+            "BackupFailing: Backups fail: upload on s1. \
+             BackupUnverified: The test restore has failed or is overdue: s2."
+        );
     }
 
     #[test]
