@@ -56,6 +56,9 @@ mod cpu_queue;
 pub mod endpoints;
 pub mod fair_queue;
 pub mod hooks;
+/// Internal. Cuts the server of a rehearsal off from everything outside it.
+#[doc(hidden)]
+pub mod isolation;
 pub mod limits;
 pub mod memory;
 pub mod protocol;

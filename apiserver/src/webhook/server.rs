@@ -23,6 +23,7 @@ use tokio_rustls::TlsConnector;
 use super::proxy::Proxy;
 use super::target::Target;
 use super::{Connection, Services, limits, trust};
+use crate::isolation;
 
 /// The user agent with which upstream calls webhooks.
 const AGENT: HeaderValue = HeaderValue::from_static("kube-apiserver-admission");
@@ -224,6 +225,9 @@ async fn drive(connection: impl Future<Output = hyper::Result<()>>, used: Arc<At
 /// # Errors
 /// The host is unknown or unreachable.
 pub(crate) async fn dial_tcp(host: &str, port: u16) -> Result<Box<dyn Connection>, String> {
+    if isolation::is_enabled() {
+        return Err(format!("dial tcp {host}:{port}: {}", isolation::NO_CONNECTIONS));
+    }
     let failed = |error| format!("dial tcp {host}:{port}: {}", dial_error(&error));
     let stream = TcpStream::connect((host, port)).await.map_err(failed)?;
     stream.set_nodelay(true).map_err(failed)?;

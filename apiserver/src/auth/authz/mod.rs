@@ -18,14 +18,16 @@ use pintle_api::status::Status;
 use pintle_base::clock;
 
 use crate::auth::audit;
-use crate::limits;
 use crate::storage::lister::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, Lister, ROLE_BINDINGS, ROLES};
 use crate::types::Authorize;
 pub use crate::types::SERVERS;
 use crate::types::{Decision, MASTERS, RequestInfo, UserInfo};
+use crate::{isolation, limits};
 use rbac::Index;
 use rules::{Action, Rule};
 
+/// The group of every bootstrap token.
+const BOOTSTRAPPERS: &str = "system:bootstrappers";
 /// Open to everybody whatever the rules say, as upstream's `--authorization-always-allow-paths` has it.
 const ALWAYS_ALLOWED: [&str; 3] = ["/healthz", "/livez", "/readyz"];
 
@@ -120,6 +122,9 @@ impl Authorize for Authorizer {
         // RBAC rules come from the store, and a server that cannot read it yet must still report its health.
         if !info.is_resource && ALWAYS_ALLOWED.contains(&info.path.as_str()) {
             return Decision::Allow;
+        }
+        if isolation::is_enabled() && (user.in_group(node::NODES_GROUP) || user.in_group(BOOTSTRAPPERS)) {
+            return Decision::Deny { reason: isolation::NO_NODES.to_owned() };
         }
         let Verdict { allowed, reason } = self.decide(user, &action_of(info));
         audit::annotate("authorization.k8s.io/decision", if allowed { "allow" } else { "forbid" });
