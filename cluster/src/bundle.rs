@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use pintle_base::{durable, text};
+use pintle_common::config::MemberConfig;
 use pintle_common::exit::{self, Exit};
 use pintle_common::pki::{self, Authority};
 use serde::{Deserialize, Serialize};
@@ -44,6 +45,9 @@ pub struct Bundle {
     /// The API, etcd client and peer ports. A new server uses the same ones.
     pub ports: [u16; 3],
     pub listens_on_all_addresses: bool,
+    /// The cluster's servers, which a restore makes sure are gone. Earlier releases record none.
+    #[serde(default)]
+    pub members: Vec<MemberConfig>,
 }
 
 impl Bundle {

@@ -192,6 +192,18 @@ impl View {
         if self.format > FORMAT {
             return Some(format!("the cluster's upgrade is confirmed, and {version} on {name} is too old; upgrade it"));
         }
+        if self.is_rehearsal() && !settings.is_rehearsal {
+            return Some(format!(
+                "the data of server {name} is that of a rehearsal, which never becomes a real cluster; put \
+                 `rehearsal: true` back into its configuration"
+            ));
+        }
+        if settings.is_rehearsal && !self.is_rehearsal() {
+            return Some(format!(
+                "server {name} has `rehearsal: true`, and its data is no rehearsal's; remove the setting, or run \
+                 `pintle restore --rehearsal`"
+            ));
+        }
         let mut others = self.records(status).filter(|(other, _)| other != name);
         if let Some((other, record)) = others.find(|(_, record)| !skew::servers_agree(&record.version, version)) {
             return Some(format!(
@@ -267,6 +279,19 @@ mod tests {
         }
         let (view, status) = cluster(&[&["1"], &["2", "1"]]);
         assert_eq!(view.key_conflicts(&status), ["a lacks the encryption key that b uses"]);
+    }
+
+    #[test]
+    fn configuration_and_data_must_agree_on_being_a_rehearsal() {
+        for (configured, restored) in [(false, false), (false, true), (true, false), (true, true)] {
+            let (mut view, status) = cluster(&[]);
+            let restored_at = Timestamp::UNIX_EPOCH;
+            let branch = Branch { parent: 1, revision: 2, time: None, restored_at, is_rehearsal: restored };
+            view.insert(BRANCH, &serde_json::to_string(&branch).expect("JSON")).expect("decoded");
+
+            let settings = Settings { is_rehearsal: configured, ..Settings::default() };
+            assert_eq!(view.disagreement(&settings, &[], &status).is_some(), configured != restored);
+        }
     }
 
     #[test]

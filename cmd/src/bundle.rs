@@ -7,6 +7,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use pintle_base::text;
 use pintle_cluster::bundle::{Bundle, ENCRYPTION, FILE_SETTINGS, file_path};
+use pintle_cluster::roster;
 use pintle_common::config::MemberConfig;
 use pintle_common::exit::{self, Exit};
 use pintle_common::pki::Authority;
@@ -30,12 +31,16 @@ pub(crate) fn collect(config: &ServerConfig) -> Result<Bundle> {
             files.insert(setting.to_owned(), text::read(Path::new(path)).with_context(|| format!("read {path}"))?);
         }
     }
+
+    // The configuration lists only the servers that existed when it was written.
+    let members = roster::read(&config.data_dir).map_or_else(|_| config.members.clone(), |roster| roster.members);
     Ok(Bundle {
         keys,
         settings,
         files,
         ports: [config.listen_api, config.listen_client, config.listen_peer].map(|address| address.port()),
         listens_on_all_addresses: config.listen_peer.ip().is_unspecified(),
+        members,
     })
 }
 
@@ -85,6 +90,11 @@ pub(crate) fn check_settings(bundle: &Bundle, config: &ServerConfig) -> Result<(
                 format!("{key} is {own} in this server's configuration, and {theirs} in the cluster; correct it");
             return Err(exit::with(Exit::Conflict, text));
         }
+    }
+    if bundle.settings["rehearsal"] == true && !config.rehearsal {
+        let text = "the cluster is a rehearsal, and this server's configuration is not; name new directories with \
+                    --directory and --data-dir";
+        return Err(exit::with(Exit::Conflict, text.to_owned()));
     }
     if bundle.files.contains_key(ENCRYPTION) && serde_json::to_value(config)?.pointer(ENCRYPTION).is_none() {
         let text = "the cluster encrypts Secrets, and this server has no encryption-provider-config; set it, or move \

@@ -1,20 +1,25 @@
 //! The stopped server that a restore or an import writes to. It becomes a cluster of one, which the others then join.
 //!
-//! Invariant: nothing outside a temporary directory changes until the new data is complete, so no controller ever sees
-//! a part of it.
+//! Invariants: nothing outside a temporary directory changes until the new data is complete, so no controller ever sees
+//! a part of it. Nothing changes either while a server of the old cluster runs, except for a rehearsal.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use anyhow::Result;
-use futures::future::join_all;
+use anyhow::{Context, Result};
+use jiff::Timestamp;
 use nix::fcntl::Flock;
 use pintle_backup::Target;
 use pintle_base::clock;
 use pintle_cluster::blocking::blocking;
 use pintle_cluster::bundle::Bundle;
 use pintle_cluster::data_dir::{self, Scratch, Stamp};
-use pintle_cluster::restore::{history, plan, snapshot};
+use pintle_cluster::restore::branch::{self, Changes};
+use pintle_cluster::restore::snapshot::Contents;
+use pintle_cluster::restore::takeover::OldCluster;
+use pintle_cluster::restore::{history, plan, replica, snapshot};
+use pintle_cluster::roster;
+use pintle_cluster::view::Branch;
 use pintle_common::config::MemberConfig;
 use pintle_common::exit::{self, Exit};
 use pintle_common::pki::{self, Authority};
@@ -22,14 +27,16 @@ use pintle_common::progress::{Output, Progress};
 use pintle_raft as raft;
 use pintle_store::snapshot::RAFT_DIR;
 
-use crate::backup;
-use crate::bundle;
+use super::mode::{Intent, Mode};
+use super::{new_keys, rehearsal};
 use crate::join::NewServerArgs;
-use crate::server::{self, ServerConfig};
-use crate::{init, member};
+use crate::server::ServerConfig;
+use crate::{backup, bundle, init, member};
 
 /// The state to install.
+#[derive(Default)]
 pub(super) struct Loaded {
+    /// It may be the operator's own file, and is never changed.
     pub(super) snapshot: PathBuf,
     /// Without one, this machine must have the keys and the configuration.
     pub(super) bundle: Option<Bundle>,
@@ -37,12 +44,25 @@ pub(super) struct Loaded {
     pub(super) raft_cluster_id: Option<u64>,
     /// The directory or bucket that the backup came from.
     pub(super) target: Option<Target>,
+    /// Raft's id of the history that is restored; 0 for the one that the data records.
+    pub(super) parent: u64,
+    /// The last restored revision of that history, if the snapshot counts differently because changes were replayed.
+    pub(super) revision: Option<i64>,
+    /// The restored moment, if the source records times.
+    pub(super) time: Option<Timestamp>,
+    /// Servers of the old cluster that the source knows beside those in its bundle and data.
+    pub(super) members: Vec<MemberConfig>,
+    /// Further changes to the snapshot.
+    pub(super) changes: Changes,
 }
 
 pub(super) struct Destination<'a> {
     machine: &'a NewServerArgs,
     /// If it is not `server.yaml` in the machine's directory.
     config_file: Option<&'a Path>,
+    intent: Intent,
+    /// What this machine knows about the cluster that it belonged to.
+    own_cluster: OldCluster,
     pub(super) existing: Option<ServerConfig>,
     pub(super) data_dir: PathBuf,
     pub(super) scratch: Scratch,
@@ -51,32 +71,75 @@ pub(super) struct Destination<'a> {
     _lock: Flock<File>,
 }
 
+/// The configuration and the keys with which the restored server runs.
+struct Setup {
+    config: ServerConfig,
+    keys: Authority,
+    /// The files that this machine gets. `None` if it has all of them.
+    bundle: Option<Bundle>,
+}
+
 impl<'a> Destination<'a> {
-    pub(super) async fn open(machine: &'a NewServerArgs, config_file: Option<&'a Path>) -> Result<Self> {
+    pub(super) async fn open(
+        machine: &'a NewServerArgs,
+        config_file: Option<&'a Path>,
+        intent: Intent,
+    ) -> Result<Self> {
         let path = config_file.map_or_else(|| machine.config_path(), Path::to_owned);
         let existing = machine.existing(&path)?;
         if config_file.is_some() && existing.is_none() {
             return Err(exit::with(Exit::NotFound, format!("there is no file {}", path.display())));
         }
         let data_dir = existing.as_ref().map_or_else(|| machine.data_dir(), |config| Ok(config.data_dir.clone()))?;
-        pki::private_directory(&data_dir)?;
-        let _lock = member::claim(&data_dir)
-            .map_err(|error| exit::with(Exit::Conflict, format!("{error:#}; stop it first")))?;
-        if let Some(config) = &existing {
-            refuse_running_cluster(config).await?;
+        if intent.mode == Mode::Rehearsal {
+            rehearsal::check_vacant(machine, existing.as_ref(), &data_dir)?;
         }
+
+        pki::private_directory(&data_dir)?;
+        let _lock = member::claim(&data_dir).map_err(|error| {
+            let text = format!("{error:#}; stop it first, or try the backup in other directories with --rehearsal");
+            exit::with(Exit::Conflict, text)
+        })?;
+        let mut own_cluster = OldCluster::default();
+        if let Some(config) = &existing {
+            refuse_witness(config)?;
+            own_cluster = cluster_of(config)?;
+        }
+        let progress = Progress::new(Output::Text);
+        if intent.mode != Mode::Rehearsal {
+            let step = progress.begin("old servers");
+            let outcome = progress.during(&step, own_cluster.refuse_running(intent.assumes_stopped)).await;
+            progress.clear();
+            outcome?;
+        }
+
         data_dir::undo_incomplete_restore(&data_dir)?;
-        let (scratch, progress) = (Scratch::new(data_dir.join("restore"))?, Progress::new(Output::Text));
-        Ok(Self { machine, config_file, existing, data_dir, scratch, progress, _lock })
+        let scratch = Scratch::new(data_dir.join(rehearsal::SCRATCH))?;
+        Ok(Self { machine, config_file, intent, own_cluster, existing, data_dir, scratch, progress, _lock })
     }
 
     /// Builds the new data, puts it in place, and prints the next steps.
     pub(super) async fn install(&self, loaded: Loaded) -> Result<()> {
         let config = self.replace_data(loaded).await.inspect_err(|_| self.progress.clear())?;
+        let directory = std::path::absolute(&self.machine.directory)?;
+        if config.rehearsal {
+            println!(
+                "The rehearsal is ready to start, with {} as its only server. It has its own keys, and touches nothing \
+                 outside itself.\n\nnext:",
+                config.name
+            );
+            println!("  pintle server --config {}", self.config_path(&directory).display());
+            println!("  KUBECONFIG={} pintle status", directory.join(init::ADMIN_KUBECONFIG).display());
+            return Ok(());
+        }
+
+        if self.intent.mode == Mode::NewKeys {
+            println!("{}", new_keys::WHAT_MUST_REJOIN);
+        }
         println!("The cluster is ready to start, with {} as its only server.\n\nnext:", config.name);
         match self.config_file {
             Some(path) => println!("  pintle server --config {}", path.display()),
-            None => init::print_start(&std::path::absolute(&self.machine.directory)?),
+            None => init::print_start(&directory),
         }
         println!("  pintle token create --server");
         println!("  on each other server: pintle install --join {} --token TOKEN", config.myself()?.api);
@@ -84,64 +147,273 @@ impl<'a> Destination<'a> {
     }
 
     /// Returns the server's configuration.
-    async fn replace_data(&self, loaded: Loaded) -> Result<ServerConfig> {
-        let Loaded { snapshot, bundle, raft_cluster_id, target } = loaded;
-        let (step, file) = (self.progress.begin("data"), snapshot.clone());
+    async fn replace_data(&self, mut loaded: Loaded) -> Result<ServerConfig> {
+        let step = self.progress.begin("data");
+        let file = loaded.snapshot.clone();
         let contents = self.progress.during(&step, blocking(move || snapshot::inspect(&file))).await?;
-        let (config, keys) = match (&self.existing, &bundle) {
-            (existing, Some(bundle)) => {
-                let config = existing.clone().map_or_else(|| self.machine.config(bundle), Ok)?;
-                bundle.check_keys(&config.pki_dir)?;
-                bundle::check_settings(bundle, &config)?;
-                (config, bundle.keys.clone())
-            }
-            (Some(config), None) => {
-                let keys = Authority::load(&config.pki_dir)?;
-                contents.check_ca(&keys, &config.pki_dir)?;
-                (config.clone(), keys)
-            }
-            (None, None) => {
-                let pki = self.pki_dir();
-                let text = format!(
-                    "this source holds no keys; copy the cluster's to {}, and run `pintle init`",
-                    pki.display()
-                );
-                return Err(exit::with(Exit::Usage, text));
-            }
-        };
-        // The old id, so that old servers recognize the new history and stop.
-        let claimed = raft::claimed(&self.data_dir.join(RAFT_DIR)).ok().flatten().map(|(cluster_id, _)| cluster_id);
-        let cluster_id = raft_cluster_id.or(claimed).unwrap_or(keys.cluster_id()?);
-        let (staged, me) = (self.scratch.join("staged"), config.myself()?.to_peer());
-        let recorded = self.highest_recorded_revision(&config, target).await;
-        let (directory, bump) = (staged.clone(), plan::bump(contents.revision, recorded, clock::unix_seconds()));
-        let restoring = blocking(move || snapshot::restore(&snapshot, &directory, cluster_id, me, bump));
-        let restored = self.progress.during(&step, restoring).await?;
-        Stamp::new(crate::VERSION, &keys)?.write(&staged)?;
 
-        let aside = data_dir::replace(&self.data_dir, &staged, || {
-            let directory = std::path::absolute(&self.machine.directory)?;
-            if let Some(bundle) = &bundle {
-                bundle.write_keys(&config.pki_dir)?;
+        // This precedes the setup, which may replace the keys by which the old servers are recognized.
+        let mut old_cluster = self.old_cluster(&loaded, &contents)?;
+        let setup = self.set_up(loaded.bundle.take(), &contents)?;
+        if let Some(old_cluster) = &mut old_cluster {
+            self.progress.during(&step, old_cluster.refuse_running(self.intent.assumes_stopped)).await?;
+            for target in self.shared_targets(&loaded) {
+                self.progress.during(&step, old_cluster.watch(target, contents.cluster_id, &self.progress)).await;
             }
-            if let (None, Some(bundle)) = (&self.existing, &bundle) {
-                bundle.write_files(&directory)?;
-            }
-            if self.config_file.is_none() {
-                init::write_files(&directory, &config)?;
-                self.machine.record_address_choice()?;
-            }
-            Ok(())
-        })?;
-        self.progress.done(step, &format!("{} keys; revisions continue from {}", restored.keys, restored.revision));
+        }
+
+        let branch = self.branch(&loaded, &contents, &setup.config);
+        let staged = self.scratch.join("staged");
+        let staging = self.stage(loaded, &contents, &setup, branch.as_ref(), &staged);
+        let summary = self.progress.during(&step, staging).await?;
+        self.progress.done(step, &summary);
+
+        // Last, because the steps before may have taken minutes.
+        if let Some(old_cluster) = &old_cluster {
+            old_cluster.confirm_gone(self.intent.assumes_stopped, &self.progress).await?;
+        }
+        if self.intent.mode == Mode::Rehearsal {
+            // First, so that a repetition after a crash knows the other files for a rehearsal's.
+            self.write_rehearsal_config(&setup.config)?;
+        }
+        let aside = data_dir::replace(&self.data_dir, &staged, || self.write_files(&setup))?;
+
+        if let Some(branch) = &branch {
+            self.progress.note(&describe(branch));
+        }
         if let Some(aside) = aside {
             self.progress.note(&format!("The data from before the restore is in {}.", aside.display()));
         }
-        self.warn_of_rotations(&contents, &Authority::load(&config.pki_dir)?);
-        Ok(config)
+        if !self.has_new_keys() {
+            self.warn_of_rotations(&contents, &Authority::load(&setup.config.pki_dir)?);
+        }
+        Ok(setup.config)
     }
 
-    fn warn_of_rotations(&self, contents: &snapshot::Contents, keys: &Authority) {
+    fn has_new_keys(&self) -> bool {
+        matches!(self.intent.mode, Mode::NewKeys | Mode::Rehearsal)
+    }
+
+    /// The cluster that must be gone. `None` for a rehearsal, which must not even dial it.
+    fn old_cluster(&self, loaded: &Loaded, contents: &Contents) -> Result<Option<OldCluster>> {
+        let mut cluster = self.own_cluster.clone();
+        match self.intent.mode {
+            Mode::Rehearsal => return Ok(None),
+            Mode::Import => return Ok(Some(cluster)),
+            Mode::Takeover | Mode::NewKeys => (),
+        }
+
+        // Read again: this machine may have no configuration, or an interrupted restore had moved the file.
+        cluster.add_members(&roster::read(&self.data_dir).unwrap_or_default().members);
+        cluster.add_members(&loaded.members);
+        cluster.add_contents(contents);
+        if let Some(bundle) = &loaded.bundle {
+            cluster.add_bundle(bundle)?;
+        }
+        Ok(Some(cluster))
+    }
+
+    /// The backup targets to which old servers would write.
+    fn shared_targets(&self, loaded: &Loaded) -> Vec<Target> {
+        let mut targets = Vec::from_iter(loaded.target.clone());
+        if let Some(config) = &self.existing {
+            targets.push(backup::local_target(config));
+            // Lost credentials must not prevent a restore from elsewhere.
+            targets.extend(backup::settings(config).ok().and_then(|settings| settings.remote()));
+        }
+        targets
+    }
+
+    fn set_up(&self, bundle: Option<Bundle>, contents: &Contents) -> Result<Setup> {
+        if self.intent.mode == Mode::Rehearsal {
+            return self.set_up_rehearsal(bundle, contents);
+        }
+        self.keep_rehearsals_apart(contents)?;
+
+        let bundle = if self.intent.mode == Mode::NewKeys {
+            new_keys::check_lost(bundle.is_some(), contents, &self.pki_dir())?;
+            let keys = new_keys::generate(&self.scratch, "restored")?;
+            Some(new_keys::bundle(contents, keys, self.existing.as_ref())?)
+        } else {
+            bundle
+        };
+        let Some(bundle) = bundle else { return self.set_up_from_own_files(contents) };
+
+        let config = self.existing.clone().map_or_else(|| self.machine.config(&bundle), Ok)?;
+        if !self.has_new_keys() {
+            bundle.check_keys(&config.pki_dir)?;
+        }
+        bundle::check_settings(&bundle, &config)?;
+        if config.rehearsal != contents.is_rehearsal() {
+            let text = "this is the data of a rehearsal, which never becomes a real cluster; pass --rehearsal";
+            return Err(exit::with(Exit::Conflict, text.to_owned()));
+        }
+        Ok(Setup { config, keys: bundle.keys.clone(), bundle: Some(bundle) })
+    }
+
+    fn set_up_from_own_files(&self, contents: &Contents) -> Result<Setup> {
+        let pki_dir = self.pki_dir();
+        let Some(config) = &self.existing else {
+            let text = format!(
+                "this source holds no keys; copy the cluster's to {}, and run `pintle init`. If they are lost, pass \
+                 --new-keys",
+                pki_dir.display()
+            );
+            return Err(exit::with(Exit::Usage, text));
+        };
+
+        let keys = Authority::load(&pki_dir)
+            .context("this source holds no keys, and this server's are unreadable (--new-keys replaces lost ones)")?;
+        contents.check_ca(&keys, &pki_dir)?;
+        Ok(Setup { config: config.clone(), keys, bundle: None })
+    }
+
+    fn set_up_rehearsal(&self, bundle: Option<Bundle>, contents: &Contents) -> Result<Setup> {
+        let keys = new_keys::generate(&self.scratch, "rehearsal")?;
+        let mut bundle = match bundle {
+            Some(bundle) => bundle,
+            None => new_keys::bundle(contents, keys.clone(), None)?,
+        };
+        if let Some(existing) = &self.existing {
+            rehearsal::check_own_keys(existing, &bundle, contents)?;
+        }
+
+        let left_out = rehearsal::confine(&mut bundle, keys)?;
+        let config = rehearsal::config(&mut bundle, self.machine, self.existing.as_ref(), contents)?;
+        if !left_out.is_empty() {
+            self.progress.clear();
+            self.progress.note(&format!("A rehearsal runs without these settings: {}.", left_out.join(", ")));
+        }
+        Ok(Setup { config, keys: bundle.keys.clone(), bundle: Some(bundle) })
+    }
+
+    /// Without `--rehearsal`, the data of a rehearsal still replaces nothing real, and real data replaces no rehearsal.
+    fn keep_rehearsals_apart(&self, contents: &Contents) -> Result<()> {
+        if contents.is_rehearsal() {
+            let checked = rehearsal::check_vacant(self.machine, self.existing.as_ref(), &self.data_dir);
+            return checked
+                .map_err(|error| exit::with(Exit::Conflict, format!("this is the data of a rehearsal: {error:#}")));
+        }
+        if self.existing.as_ref().is_some_and(|config| config.rehearsal) {
+            let text = format!(
+                "{} holds a rehearsal; pass --rehearsal to replace it with another. For a real restore, first delete \
+                 that directory and {}",
+                self.machine.directory.display(),
+                self.data_dir.display()
+            );
+            return Err(exit::with(Exit::Conflict, text));
+        }
+        Ok(())
+    }
+
+    /// `None` for an import, which has no parent.
+    fn branch(&self, loaded: &Loaded, contents: &Contents, config: &ServerConfig) -> Option<Branch> {
+        if self.intent.mode == Mode::Import {
+            return None;
+        }
+        Some(Branch {
+            parent: if loaded.parent == 0 { contents.history } else { loaded.parent },
+            revision: loaded.revision.unwrap_or(contents.revision),
+            time: loaded.time,
+            restored_at: Timestamp::now(),
+            is_rehearsal: config.rehearsal,
+        })
+    }
+
+    /// Builds the server's data in `staged`, and returns a summary.
+    async fn stage(
+        &self,
+        loaded: Loaded,
+        contents: &Contents,
+        setup: &Setup,
+        branch: Option<&Branch>,
+        staged: &Path,
+    ) -> Result<String> {
+        let Loaded { snapshot, raft_cluster_id, target, changes, .. } = loaded;
+        let snapshot = self.apply_changes(snapshot, changes, contents, branch).await?;
+
+        // With the old keys comes the old id, so that old servers recognize the new history and stop.
+        let claimed = raft::claimed(&self.data_dir.join(RAFT_DIR)).ok().flatten().map(|(cluster_id, _)| cluster_id);
+        let cluster_id = match raft_cluster_id.or(claimed) {
+            Some(old) if !self.has_new_keys() => old,
+            _ => setup.keys.cluster_id()?,
+        };
+
+        let recorded = self.highest_recorded_revision(&setup.config, target).await;
+        let bump = plan::bump(contents.revision, recorded, clock::unix_seconds());
+        let me = setup.config.myself()?.to_peer();
+        let directory = staged.to_owned();
+        let restored = blocking(move || snapshot::restore(&snapshot, &directory, cluster_id, me, bump)).await?;
+        Stamp::new(crate::VERSION, &setup.keys)?.write(staged)?;
+        Ok(format!("{} keys; revisions continue from {}", restored.keys, restored.revision))
+    }
+
+    /// Applies all changes in one pass, since each pass rewrites the whole store. Returns the resulting snapshot.
+    async fn apply_changes(
+        &self,
+        snapshot: PathBuf,
+        mut changes: Changes,
+        contents: &Contents,
+        branch: Option<&Branch>,
+    ) -> Result<PathBuf> {
+        if self.has_new_keys() {
+            branch::forget_keys(contents, &mut changes);
+        }
+        let only_records_branch = changes.is_empty();
+        if let Some(branch) = branch {
+            branch::record(branch, &mut changes)?;
+        }
+        if changes.is_empty() {
+            return Ok(snapshot);
+        }
+
+        let directory = Scratch::new(self.scratch.join("branch-replica"))?;
+        let patched = self.scratch.join("branch-snapshot");
+        match replica::patch(&snapshot, changes, &directory.join("data"), &patched).await {
+            Ok(()) => Ok(patched),
+            // Data with a corruption alarm accepts no writes, and may still be all that is left.
+            Err(error) if only_records_branch => {
+                self.progress.clear();
+                self.progress.note(&format!("warning: `pintle status` will not show this restore: {error:#}"));
+                Ok(snapshot)
+            }
+            Err(error) => Err(error.context("change the restored data")),
+        }
+    }
+
+    fn write_rehearsal_config(&self, config: &ServerConfig) -> Result<()> {
+        pki::private_directory(&self.machine.directory)?;
+        let text = serde_saphyr::to_string(config).context("write the configuration as YAML")?;
+        pki::write_private(&self.machine.config_path(), &text)
+    }
+
+    /// Writes the keys, the configuration and the files that it names, as far as they are new.
+    fn write_files(&self, setup: &Setup) -> Result<()> {
+        let Setup { config, keys, bundle } = setup;
+        let directory = std::path::absolute(&self.machine.directory)?;
+        if let Some(bundle) = bundle {
+            if self.has_new_keys() {
+                new_keys::install(keys, &config.pki_dir)?;
+            } else {
+                bundle.write_keys(&config.pki_dir)?;
+            }
+            if self.existing.is_none() || self.intent.mode == Mode::Rehearsal {
+                bundle.write_files(&directory)?;
+            }
+        }
+        if self.config_file.is_some() {
+            return Ok(());
+        }
+
+        if self.has_new_keys() {
+            pki::private_directory(&directory)?;
+            init::write_kubeconfig(&directory.join(init::ADMIN_KUBECONFIG), config, keys)?;
+        }
+        init::write_files(&directory, config)?;
+        self.machine.record_address_choice()
+    }
+
+    fn warn_of_rotations(&self, contents: &Contents, keys: &Authority) {
         let rotation = contents.rotation.as_ref();
         if rotation.map_or(0, |rotation| rotation.serial) < keys.keyring.serial {
             self.progress.note(
@@ -168,30 +440,43 @@ impl<'a> Destination<'a> {
         highest
     }
 
+    fn config_path(&self, directory: &Path) -> PathBuf {
+        self.config_file.map_or_else(|| directory.join("server.yaml"), Path::to_owned)
+    }
+
     pub(super) fn pki_dir(&self) -> PathBuf {
         self.existing.as_ref().map_or_else(|| self.machine.directory.join("pki"), |config| config.pki_dir.clone())
     }
 }
 
-/// Old servers with a majority would go on by themselves, and nodes would follow either cluster.
-async fn refuse_running_cluster(config: &ServerConfig) -> Result<()> {
-    let me = config.myself()?;
-    if me.witness {
+fn describe(branch: &Branch) -> String {
+    let parent = match branch.parent {
+        0 => "the old one".to_owned(),
+        id => format!("history {id:016x}"),
+    };
+    let moment = branch.time.map(|time| format!(" ({time:.0})")).unwrap_or_default();
+    format!("The new history branches from {parent} at revision {}{moment}.", branch.revision)
+}
+
+fn refuse_witness(config: &ServerConfig) -> Result<()> {
+    if config.myself()?.witness {
         let text = "this is a witness; restore on a server with an API, which can read a copy of this data directory";
         return Err(exit::with(Exit::Usage, text.to_owned()));
     }
-    if !config.pki_dir.join("ca.crt").exists() {
-        return Ok(());
+    Ok(())
+}
+
+/// What a server's own files know about its cluster. The keys and the roster may be lost.
+fn cluster_of(config: &ServerConfig) -> Result<OldCluster> {
+    let mut cluster = OldCluster::default();
+    cluster.own_name = Some(config.name.clone());
+    cluster.add_members(&config.members);
+    cluster.add_members(&roster::read(&config.data_dir).unwrap_or_default().members);
+    if let Some(address) = config.api_address {
+        cluster.add_address(address, config.listen_api.port());
     }
-    let peering = server::identify(config, me)?.peering()?;
-    let others = config.members.iter().filter(|member| member.name != me.name);
-    let probe = async |member: &MemberConfig| {
-        raft::describe_member(&peering, &member.to_peer()).await.is_ok().then(|| member.name.clone())
-    };
-    let running: Vec<String> = join_all(others.map(probe)).await.into_iter().flatten().collect();
-    if running.is_empty() {
-        return Ok(());
+    if let Ok(keys) = Authority::load(&config.pki_dir) {
+        cluster.cas.add_keys(&keys)?;
     }
-    let text = format!("other servers still run ({}); stop all servers before a restore", running.join(", "));
-    Err(exit::with(Exit::Conflict, text))
+    Ok(cluster)
 }

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::acme::Acme;
 use super::security::Security;
-use super::{check, observability};
+use super::{check, observability, rehearsal};
 use crate::backup::BackupConfig;
 use crate::units::{self, Amount};
 
@@ -55,6 +55,10 @@ pub struct ServerConfig {
     /// Never bootstrap a cluster, because this server was added to a running one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub join: bool,
+    /// This server belongs to a rehearsal, and refuses every setting that reaches outside it. `pintle restore
+    /// --rehearsal` sets this. See docs/operate/rehearsal.md.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) rehearsal: bool,
     /// The network of the Services, the same on all machines. Default: `10.96.0.0/16`.
     pub service_cidr: String,
     /// The network of the pods, the same on all machines. Default: `10.244.0.0/16`.
@@ -157,6 +161,7 @@ impl Default for ServerConfig {
             tls_names: Vec::new(),
             members: Vec::new(),
             join: false,
+            rehearsal: false,
             service_cidr: DEFAULT_SERVICE_CIDR.into(),
             cluster_cidr: DEFAULT_CLUSTER_CIDR.into(),
             cluster_domain: "cluster.local".into(),
@@ -196,6 +201,7 @@ impl ServerConfig {
     /// Refuses settings that a server would not start with.
     pub(crate) fn check(&self) -> Result<()> {
         self.myself()?;
+        rehearsal::check(self).map_err(|error| exit::with(Exit::Usage, format!("configuration: {error:#}")))?;
         check::config(self)
     }
 
@@ -277,6 +283,7 @@ impl ServerConfig {
             me: self.myself()?.clone(),
             members: self.members.clone(),
             join: self.join,
+            is_rehearsal: self.rehearsal,
             data_dir: self.data_dir.clone(),
             pki_dir: self.pki_dir.clone(),
             api_address: self.api_address,
