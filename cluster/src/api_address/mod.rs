@@ -2,25 +2,33 @@
 //!
 //! It is a [`floating`] address, so a server that loses its quorum, hangs or is killed gives it up without doing
 //! anything. Until its lease expires two servers have the address, and the new holder's repeated announcements win.
+//!
+//! Invariant: a server does not take the address while a server of another history answers there.
 
 mod kernel;
+mod occupant;
 pub mod plan;
 #[cfg(test)]
 mod simulation;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use pintle_base::clock;
 use pintle_base::task::Group;
+use pintle_base::{clock, rng};
 use pintle_common::exit::{self, Exit};
 use pintle_netlink::floating::{self, ConflictDetector, Neighbours};
 use pintle_netlink::link::{self, Link};
 use pintle_raft as raft;
 
 pub use self::kernel::interfaces;
+use self::occupant::Guard;
 use self::plan::{Health, Holder};
+use crate::identity::Identity;
 use crate::limits;
+use crate::shared::Shared;
 
 /// Refuses to start on a machine that could not take the address when it is needed.
 pub fn check_machine(address: IpAddr) -> Result<()> {
@@ -29,23 +37,39 @@ pub fn check_machine(address: IpAddr) -> Result<()> {
     usable.map(drop).map_err(|error| exit::with(Exit::Usage, format!("api-address {address}: {error:#}")))
 }
 
-pub fn start(address: IpAddr, handle: &raft::Handle, group: &Group) {
+/// `api` is the address with the API's port.
+pub fn start(api: SocketAddr, identity: &Identity, handle: &raft::Handle, shared: &Arc<Shared>, group: &Group) {
+    let guard = Guard::new(api, identity.clone(), handle.clone());
+    let is_restored = shared.view().branch.is_some();
+    group.spawn_until_stopped("api-address", follow_leadership(api.ip(), guard, handle.clone(), is_restored));
+}
+
+async fn follow_leadership(address: IpAddr, mut guard: Guard, handle: raft::Handle, is_restored: bool) {
     let mut status = handle.status_watch();
-    group.spawn_until_stopped("api-address", async move {
-        while status.wait_for(plan::should_hold).await.is_ok() {
-            tracing::info!(%address, "taking the API address");
-            tokio::select! {
-                () = hold(address) => (),
-                _ = status.wait_for(|status| !plan::should_hold(status)) => tracing::info!(%address, "giving up the API address"),
-            }
-            let has_returned = clock::timeout(limits::ADDRESS_OVERLAP, status.wait_for(plan::should_hold)).await.is_ok();
-            // Without a successor, requests can wait here for the election until the lease ends.
-            let has_successor = !has_returned && status.borrow().leader.is_some();
-            if has_successor {
-                release(address).await;
-            }
+    let mut has_stepped_back = false;
+    while guard.wait_for_turn().await {
+        tracing::info!(%address, "taking the API address");
+        // With jitter, so that two holders do not let go together again and again.
+        let tolerance = rng::jitter(plan::conflict_tolerance(is_restored, has_stepped_back), 0.5);
+        has_stepped_back = tokio::select! {
+            () = hold(address, tolerance) => true,
+            _ = status.wait_for(|status| !plan::should_hold(status)) => false,
+        };
+        if has_stepped_back {
+            tracing::warn!(%address, "letting go of the API address, to see who else has it");
+            release(address).await;
+            guard.distrust();
+            continue;
         }
-    });
+
+        tracing::info!(%address, "giving up the API address");
+        let has_returned = clock::timeout(limits::ADDRESS_OVERLAP, status.wait_for(plan::should_hold)).await.is_ok();
+        // Without a successor, requests can wait here for the election until the lease ends.
+        let has_successor = !has_returned && status.borrow().leader.is_some();
+        if has_successor {
+            release(address).await;
+        }
+    }
 }
 
 /// Internal. Moves the address to another server while this one still accepts connections. Called before a clean stop.
@@ -77,11 +101,13 @@ async fn release(address: IpAddr) {
     }
 }
 
-async fn hold(address: IpAddr) {
+/// Returns once a conflict with another machine has been evident for `tolerance`.
+async fn hold(address: IpAddr, tolerance: Duration) {
     let began = clock::now();
     let mut holder = Holder::default();
     let mut segment: Option<(Link, Neighbours)> = None;
     let mut conflict = ConflictDetector::default();
+    let mut conflict_began = Duration::ZERO;
     loop {
         let now = began.elapsed();
         let mut sightings = segment.as_mut().map(|(_, neighbours)| neighbours.sightings()).unwrap_or_default();
@@ -96,6 +122,10 @@ async fn hold(address: IpAddr) {
                 mac = floating::mac_text(mac),
                 "another machine has the API address; remove it there, or choose another api-address"
             );
+            conflict_began = now;
+        }
+        if conflict.lasting(now).is_some() && now >= conflict_began + tolerance {
+            return;
         }
 
         let renewal = holder.next(now, sightings.iter().any(|seen| seen.is_announcement));

@@ -45,6 +45,80 @@ pub fn should_hold(status: &raft::Status) -> bool {
     status.leader == Some(status.id)
 }
 
+/// Who has answered one probe of the address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Occupant {
+    /// Nobody, or a machine that is no pintle server.
+    NoServer,
+    /// A server of this history.
+    Own,
+    /// The described server of another history or cluster.
+    Foreign(String),
+    /// Something has accepted the connection, and not said in time what it is.
+    Unknown,
+}
+
+pub fn occupant_by_history(server: &str, history: u64, own_history: u64) -> Occupant {
+    if history == own_history {
+        Occupant::Own
+    } else {
+        Occupant::Foreign(format!("server {server} of history {history:016x}"))
+    }
+}
+
+/// For a server of an earlier release, which does not tell its history.
+pub fn occupant_by_name(server: &str, status: &raft::Status) -> Occupant {
+    let is_fellow = status.peers.iter().any(|member| member.peer.name == server && member.peer.id != status.id);
+    if is_fellow { Occupant::Own } else { Occupant::Foreign(format!("server {server} of another history")) }
+}
+
+/// What the probes so far say about the address. A leader takes it only while it is [`Self::Free`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Occupancy {
+    Unchecked,
+    /// No server of another history has it.
+    Free,
+    /// `misses` counts the probes in a row that have found no server.
+    Foreign {
+        occupant: String,
+        misses: u32,
+    },
+}
+
+impl Occupancy {
+    /// The state after one more probe.
+    pub fn after(&self, found: Occupant) -> Self {
+        match (self, found) {
+            (_, Occupant::Foreign(occupant)) => Self::Foreign { occupant, misses: 0 },
+            (_, Occupant::Unknown) => self.clone(),
+            // The other cluster may be in the middle of an election.
+            (Self::Foreign { occupant, misses }, Occupant::NoServer) if misses + 1 < limits::ADDRESS_FREE_PROBES => {
+                Self::Foreign { occupant: occupant.clone(), misses: misses + 1 }
+            }
+            (_, Occupant::NoServer | Occupant::Own) => Self::Free,
+        }
+    }
+
+    /// The time until the next probe.
+    pub fn pause(&self) -> Duration {
+        match self {
+            Self::Unchecked => limits::ADDRESS_UNCHECKED_PAUSE,
+            Self::Free => limits::ADDRESS_PROBE_INTERVAL,
+            Self::Foreign { .. } => limits::ADDRESS_FOREIGN_PAUSE,
+        }
+    }
+}
+
+/// How long a holder bears a lasting conflict before it lets go of the address, to probe who else has it.
+///
+/// Of two histories, the one that lets go first stays away. A restored one waits longer, because the operator has meant
+/// it to replace the other. If the rival turns out to be no server, the next attempt must not follow soon.
+pub fn conflict_tolerance(is_restored: bool, has_stepped_back: bool) -> Duration {
+    let restored = if is_restored { limits::ADDRESS_RESTORED_ADVANTAGE } else { Duration::ZERO };
+    let repeated = if has_stepped_back { limits::ADDRESS_STEP_BACK_INTERVAL } else { Duration::ZERO };
+    restored + repeated
+}
+
 /// The state of a server from the moment at which it takes the address. Times count from that moment.
 #[derive(Debug, Default)]
 pub struct Holder {
@@ -92,6 +166,39 @@ impl Holder {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn foreign() -> Occupant {
+        occupant_by_history("a", 1, 2)
+    }
+
+    fn is_free_after(probes: &[Occupant]) -> bool {
+        probes.iter().fold(Occupancy::Unchecked, |state, found| state.after(found.clone())) == Occupancy::Free
+    }
+
+    #[test]
+    fn address_is_free_only_after_a_conclusive_probe() {
+        assert!(!is_free_after(&[]) && !is_free_after(&[Occupant::Unknown]) && !is_free_after(&[foreign()]));
+        assert!(is_free_after(&[Occupant::NoServer]) && is_free_after(&[occupant_by_history("a", 2, 2)]));
+        assert!(is_free_after(&[Occupant::Own, Occupant::Unknown]), "a stuck leader must not delay its successor");
+    }
+
+    #[test]
+    fn election_in_the_other_history_does_not_free_the_address() {
+        let none = || Occupant::NoServer;
+        assert!(!is_free_after(&[foreign(), none(), none(), foreign(), none(), Occupant::Unknown, none()]));
+        assert!(is_free_after(&[foreign(), none(), none(), none()]));
+        assert!(is_free_after(&[foreign(), Occupant::Own]));
+    }
+
+    #[test]
+    fn server_of_an_earlier_release_is_foreign_unless_it_is_another_member() {
+        let member = |id, name: &str| raft::PeerStatus {
+            peer: raft::Peer { id, name: name.to_owned(), ..raft::Peer::default() },
+            voter: true,
+        };
+        let status = raft::Status { id: 1, peers: vec![member(1, "a"), member(2, "b")].into(), ..Default::default() };
+        assert_eq!(["a", "b", "c"].map(|name| occupant_by_name(name, &status) == Occupant::Own), [false, true, false]);
+    }
 
     #[test]
     fn rival_announcement_is_answered_at_next_renewal() {
