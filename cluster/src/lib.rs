@@ -22,6 +22,7 @@ pub mod record;
 #[doc(hidden)]
 pub mod repair;
 pub mod restore;
+pub mod roster;
 pub mod rotation;
 pub mod settings;
 pub mod shared;

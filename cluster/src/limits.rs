@@ -9,6 +9,37 @@ pub(crate) const ADDRESS_TAKEOVER: Duration = Duration::from_secs(10);
 pub(crate) const ADDRESS_OVERLAP: Duration = Duration::from_millis(400);
 /// How long a stopping leader tries to move `api-address` before it closes its listeners.
 pub(crate) const ADDRESS_HANDOVER: Duration = Duration::from_secs(3);
+/// How often a server that does not hold `api-address` probes who does. One probe costs a TLS handshake.
+pub(crate) const ADDRESS_PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// The pause before a probe while a leader may be waiting for the first result, or for another history to leave.
+pub(crate) const ADDRESS_UNCHECKED_PAUSE: Duration = Duration::from_millis(100);
+pub(crate) const ADDRESS_FOREIGN_PAUSE: Duration = Duration::from_secs(1);
+/// The probe's connect timeout. The holder is in the same segment, and a lost ARP request is repeated after a second.
+pub(crate) const ADDRESS_CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The timeout of the probe's handshake, and of its request for the holder's history.
+pub(crate) const ADDRESS_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+/// The probes in a row that must find no server before another history counts as gone. They outlast its election.
+pub(crate) const ADDRESS_FREE_PROBES: u32 = 3;
+/// How often a server logs that it cannot take `api-address`.
+pub(crate) const ADDRESS_REMINDER: Duration = Duration::from_secs(60);
+/// How much longer a restored cluster keeps `api-address` in a conflict. Two holders notice one up to 6 s apart.
+pub(crate) const ADDRESS_RESTORED_ADVANTAGE: Duration = Duration::from_secs(20);
+/// How often a holder lets go of `api-address` while a machine that is no server has it too.
+pub(crate) const ADDRESS_STEP_BACK_INTERVAL: Duration = Duration::from_secs(120);
+
+/// The connect timeout of the probes with which a restore refuses a running cluster early.
+pub(crate) const TAKEOVER_FIRST_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The connect timeout of the decisive probe, which leaves time for two lost SYNs. Each lost machine takes this long.
+pub(crate) const TAKEOVER_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// A server that accepts the connection, and does not finish the handshake in this time, is stuck.
+pub(crate) const TAKEOVER_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long an unreachable server must have written no backup file to count as gone: longer than an idle one pauses.
+pub(crate) const TAKEOVER_SILENCE: Duration = SEGMENT_IDLE_INTERVAL.saturating_add(Duration::from_secs(30));
+/// The same for a bucket and a server whose addresses refuse connections: longer than a busy one pauses.
+pub(crate) const TAKEOVER_BRIEF_SILENCE: Duration = SEGMENT_FLUSH_INTERVAL.saturating_mul(3);
+/// The pause between two listings of a backup target in that time, and the timeout of one.
+pub(crate) const TAKEOVER_LIST_INTERVAL: Duration = Duration::from_secs(4);
+pub(crate) const TAKEOVER_LIST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How often the backup schedule is checked. It follows the wall clock, which may jump.
 pub(crate) const BACKUP_SCHEDULE_CHECK: Duration = Duration::from_secs(600);

@@ -17,6 +17,8 @@ pub struct Settings {
     pub members: Vec<MemberConfig>,
     /// Whether this server was added to a running cluster, and so never bootstraps one.
     pub join: bool,
+    /// Whether the configuration is that of a rehearsal.
+    pub is_rehearsal: bool,
     pub data_dir: PathBuf,
     pub pki_dir: PathBuf,
     pub api_address: Option<IpAddr>,

@@ -4,6 +4,7 @@
 //! server takes the deleted objects of one namespace from it.
 
 mod lookup;
+pub mod branch;
 pub mod namespace;
 mod newest_keys;
 pub mod plan;
@@ -16,3 +17,4 @@ pub mod rotation;
 mod simulation;
 pub mod snapshot;
 mod stored;
+pub mod takeover;

@@ -18,6 +18,9 @@ pub mod look_alikes;
 pub mod output;
 pub mod pki;
 pub mod progress;
+/// Internal. Finds out from a TLS handshake whose server runs at an address.
+#[doc(hidden)]
+pub mod server_probe;
 pub mod signals;
 /// Internal. TLS with the certificates that etcd accepts.
 #[doc(hidden)]

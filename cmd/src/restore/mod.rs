@@ -4,8 +4,11 @@ mod cluster;
 mod destination;
 pub(crate) mod export;
 pub(crate) mod import;
+mod mode;
 mod namespace;
 mod protections;
+mod new_keys;
+mod rehearsal;
 
 use std::path::PathBuf;
 
@@ -36,6 +39,8 @@ pub(crate) struct RestoreArgs {
     config: Option<PathBuf>,
     #[command(flatten)]
     machine: NewServerArgs,
+    #[command(flatten)]
+    mode: mode::ModeArgs,
     #[command(flatten)]
     one_namespace: NamespaceArgs,
     #[command(flatten)]

@@ -13,6 +13,7 @@ mod history;
 mod manifests;
 mod node_role;
 mod observability;
+pub(crate) mod rehearsal;
 mod security;
 mod warm_up;
 
@@ -149,6 +150,7 @@ async fn run_member(
 ) -> Result<()> {
     let me = config.myself()?.clone();
     config.check()?;
+    rehearsal::isolate(&config);
     let settings = Arc::new(config.cluster_settings()?);
     let api_address = config.api_address.filter(|_| !me.witness);
     api_address.map_or(Ok(()), api_address::check_machine)?;
@@ -216,7 +218,8 @@ async fn run_member(
             verify.await?;
         }
         if let Some(address) = api_address {
-            api_address::start(address, &parts.raft, &server);
+            let api = SocketAddr::new(address, config.listen_api.port());
+            api_address::start(api, &parts.identity, &parts.raft, &parts.shared, &server);
             // This fails only if the server is stopping already.
             let _ = address_started.send(parts.raft.clone());
         }
@@ -289,7 +292,7 @@ fn issuer(config: &ServerConfig) -> String {
     format!("https://kubernetes.default.svc.{}", config.cluster_domain)
 }
 
-pub(crate) fn identify(config: &ServerConfig, me: &MemberConfig) -> Result<Identity> {
+fn identify(config: &ServerConfig, me: &MemberConfig) -> Result<Identity> {
     let authority = Authority::load(&config.pki_dir).context("load the cluster's CA (pki-dir)")?;
     let mut names: Vec<String> =
         ["localhost", "127.0.0.1", "kubernetes", "kubernetes.default", "kubernetes.default.svc"]

@@ -22,4 +22,5 @@ mod seaweed;
 mod servers;
 mod site;
 mod status;
+mod takeover;
 mod upgrade;

@@ -24,6 +24,7 @@ use serde_json::json;
 
 use self::objects::{Converted, Networks};
 use super::destination::{Destination, Loaded};
+use super::mode::Intent;
 use crate::bundle;
 use crate::join::NewServerArgs;
 use crate::networks;
@@ -66,7 +67,7 @@ pub(crate) async fn run(args: ImportArgs) -> Result<()> {
         let scratch = pintle_cluster::data_dir::Scratch::temporary()?;
         return read(&args, &scratch.join("pki")).await.map(drop);
     }
-    let destination = Destination::open(&args.machine, None).await?;
+    let destination = Destination::open(&args.machine, None, Intent::IMPORT).await?;
     let (progress, scratch) = (&destination.progress, &destination.scratch);
     let (bundle, converted) = read(&args, &scratch.join("pki")).await?;
     let (step, snapshot) = (progress.begin("conversion"), scratch.join("snapshot"));
@@ -74,7 +75,7 @@ pub(crate) async fn run(args: ImportArgs) -> Result<()> {
         .during(&step, replica::patch(&args.snapshot, converted.changes, &scratch.join("replica"), &snapshot))
         .await?;
     progress.done(step, &format!("{} objects", converted.objects));
-    destination.install(Loaded { snapshot, bundle: Some(bundle), raft_cluster_id: None, target: None }).await
+    destination.install(Loaded { snapshot, bundle: Some(bundle), ..Loaded::default() }).await
 }
 
 /// Reads and checks everything, and prints the report. The keys go to `pki_dir`.
