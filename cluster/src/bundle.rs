@@ -34,7 +34,7 @@ pub const FILE_SETTINGS: [&str; 11] = [
 ];
 
 /// Holds private keys, so it has no `Debug`.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Bundle {
     #[serde(flatten)]
