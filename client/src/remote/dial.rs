@@ -1,5 +1,5 @@
-//! Makes one connection: TCP, TLS with ALPN `h2`, HTTP/2 handshake. Several servers are tried with a stagger, so that
-//! one that swallows packets does not hold up the others.
+//! Makes one connection: TCP, TLS with ALPN `h2`, HTTP/2 handshake, and the request of the [`Gate`]. Several servers
+//! are tried with a stagger, so that one that swallows packets does not hold up the others.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
+use http::{Request, Uri};
+use http_body_util::BodyExt;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use pintle_base::clock;
@@ -16,6 +18,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use super::activity::{Activity, Monitored};
+use super::gate::{Answer, Gate};
 use super::ping::PingTimer;
 use super::timeouts::Timeouts;
 use super::{Endpoint, SendBody};
@@ -30,6 +33,8 @@ pub(super) struct Dialed {
     pub protocol: Protocol,
     pub activity: Activity,
     pub beat: PingTimer,
+    /// What the gate has admitted, if there is one.
+    pub answer: Option<Answer>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -48,6 +53,10 @@ pub(super) enum DialError {
     Timeout(Endpoint, Duration),
     #[error("{0} is not a valid server name")]
     Name(Endpoint),
+    #[error("first request to {0}")]
+    Request(Endpoint, #[source] hyper::Error),
+    #[error("{0} is not used: {1}")]
+    Refused(Endpoint, String),
 }
 
 /// The result when no server could be reached.
@@ -75,6 +84,7 @@ pub(super) async fn dial_any(
     endpoints: &[Endpoint],
     tls: &Arc<rustls::ClientConfig>,
     server_name: Option<&str>,
+    gate: Option<&dyn Gate>,
     timeouts: Timeouts,
 ) -> Result<Dialed, Failures> {
     let mut waiting = endpoints.iter();
@@ -84,7 +94,7 @@ pub(super) async fn dial_any(
     while pending > 0 {
         let next = waiting.next();
         if let Some(endpoint) = next {
-            attempts.push(attempt(endpoint, tls, server_name, timeouts, true, Duration::ZERO));
+            attempts.push(attempt(endpoint, tls, server_name, gate, timeouts, true, Duration::ZERO));
         }
         let outcome = match next {
             Some(_) => clock::timeout(timeouts.stagger(), attempts.next()).await.unwrap_or_default(),
@@ -97,7 +107,7 @@ pub(super) async fn dial_any(
                     failures.add(&error);
                     pending -= 1;
                 }
-                attempts.push(attempt(endpoint, tls, server_name, timeouts, false, limits::DIAL_AGAIN));
+                attempts.push(attempt(endpoint, tls, server_name, gate, timeouts, false, limits::DIAL_AGAIN));
             }
             None => (), // the stagger is over: start the next one
         }
@@ -110,6 +120,7 @@ async fn attempt<'a>(
     endpoint: &'a Endpoint,
     tls: &Arc<rustls::ClientConfig>,
     server_name: Option<&str>,
+    gate: Option<&dyn Gate>,
     timeouts: Timeouts,
     is_first: bool,
     pause: Duration,
@@ -117,7 +128,40 @@ async fn attempt<'a>(
     if !pause.is_zero() {
         clock::sleep(pause).await;
     }
-    (endpoint, is_first, connect(endpoint.clone(), Arc::clone(tls), server_name, timeouts).await)
+    let connected = connect(endpoint.clone(), Arc::clone(tls), server_name, timeouts).await;
+    let admitted = match (connected, gate) {
+        (Ok(dialed), Some(gate)) => pass(gate, dialed, timeouts).await,
+        (connected, _) => connected,
+    };
+    (endpoint, is_first, admitted)
+}
+
+async fn pass(gate: &dyn Gate, mut dialed: Dialed, timeouts: Timeouts) -> Result<Dialed, DialError> {
+    let endpoint = dialed.endpoint.clone();
+    let mut request = Request::new(SendBody::default());
+    *request.uri_mut() = Uri::from_static(gate.path());
+    super::aim(&mut request, &endpoint).map_err(|_| DialError::Name(endpoint.clone()))?;
+
+    let answer = tokio::select! {
+        biased;
+        answer = ask(&mut dialed.sender, request) => answer.map_err(|source| DialError::Request(endpoint.clone(), source)),
+        _ = &mut dialed.protocol => Err(DialError::Refused(endpoint.clone(), "it has closed the connection".to_owned())),
+        () = clock::sleep(timeouts.dial()) => Err(DialError::Timeout(endpoint.clone(), timeouts.dial())),
+    }?;
+
+    gate.check(&endpoint, &answer).map_err(|reason| DialError::Refused(endpoint, reason))?;
+    dialed.answer = Some(answer);
+    Ok(dialed)
+}
+
+async fn ask(sender: &mut http2::SendRequest<SendBody>, request: Request<SendBody>) -> Result<Answer, hyper::Error> {
+    let (head, mut frames) = sender.send_request(request).await?.into_parts();
+    let mut body = Vec::new();
+    while body.len() < limits::GATE_ANSWER_BYTES {
+        let Some(frame) = frames.frame().await else { break };
+        body.extend_from_slice(&frame?.into_data().unwrap_or_default());
+    }
+    Ok(Answer { status: head.status, body: body.into() })
 }
 
 async fn connect(
@@ -162,5 +206,5 @@ async fn shake_hands(
         .handshake(TokioIo::new(stream))
         .await
         .map_err(|source| DialError::Handshake(endpoint.clone(), source))?;
-    Ok(Dialed { endpoint: endpoint.clone(), sender, protocol: Box::pin(protocol), activity, beat })
+    Ok(Dialed { endpoint: endpoint.clone(), sender, protocol: Box::pin(protocol), activity, beat, answer: None })
 }

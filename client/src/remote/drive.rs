@@ -12,6 +12,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::activity::Activity;
 use super::dial::{Dialed, Protocol, dial_any};
 use super::drain::Drained;
+use super::gate::Gate;
 use super::ping::PingTimer;
 use super::timeouts::Timeouts;
 use super::{Command, Endpoint, Live, Options, State};
@@ -19,6 +20,7 @@ use crate::limits;
 
 pub(super) struct Driver {
     options: Options,
+    gate: Option<Arc<dyn Gate>>,
     /// The servers in the order they will be tried.
     ring: Vec<Endpoint>,
     state: watch::Sender<State>,
@@ -54,6 +56,7 @@ impl End {
 impl Driver {
     pub(super) fn new(
         options: Options,
+        gate: Option<Arc<dyn Gate>>,
         state: watch::Sender<State>,
         current: watch::Sender<Option<Endpoint>>,
         commands: mpsc::Receiver<Command>,
@@ -63,6 +66,7 @@ impl Driver {
         rng::shuffle(&mut ring);
         Self {
             options,
+            gate,
             ring,
             state,
             current,
@@ -79,9 +83,12 @@ impl Driver {
         let mut backoff = Backoff::new(limits::REDIAL_FIRST, limits::REDIAL_MAX);
         while !self.commands.is_closed() {
             let name = self.options.server_name.as_deref();
-            match dial_any(&self.ring, &self.options.tls, name, self.timeouts()).await {
+            match dial_any(&self.ring, &self.options.tls, name, self.gate.as_deref(), self.timeouts()).await {
                 Ok(dialed) => {
                     backoff.reset();
+                    if let (Some(gate), Some(answer)) = (&self.gate, &dialed.answer) {
+                        gate.enter(answer).await;
+                    }
                     if self.hold(dialed).await && self.beat.times() > 1 {
                         let most = self.beat.interval() * 3 / 2;
                         let spread = rng::jitter(most, 1.0) - most;
@@ -110,7 +117,7 @@ impl Driver {
     /// Offers the connection to requests until it ends or is abandoned. Returns true if the server's other clients have
     /// probably lost it too.
     async fn hold(&mut self, dialed: Dialed) -> bool {
-        let Dialed { endpoint, sender, protocol, activity, beat } = dialed;
+        let Dialed { endpoint, sender, protocol, activity, beat, .. } = dialed;
         beat.set(self.beat.interval());
         self.beat = beat;
         let id = self.next_id;

@@ -12,6 +12,8 @@ mod dial;
 mod drain;
 mod drive;
 mod endpoint;
+#[doc(hidden)]
+pub mod gate;
 mod ping;
 mod timeouts;
 pub mod tls;
@@ -40,6 +42,7 @@ pub use endpoint::{Endpoint, InvalidEndpoint};
 use crate::clients::Fenced;
 use crate::limits;
 use drain::Drained;
+use gate::Gate;
 
 type SendBody = UnsyncBoxBody<Bytes, BoxError>;
 
@@ -140,6 +143,19 @@ impl Connection {
     /// # Errors
     /// [`StartError`] if the options cannot work; servers that are down are not an error.
     pub fn start(options: Options, group: &task::Group) -> Result<Self, StartError> {
+        Self::start_with_gate(options, None, group)
+    }
+
+    /// Internal. Like [`Self::start`], but uses only the servers that `gate` admits.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    #[doc(hidden)]
+    pub fn start_with_gate(
+        options: Options,
+        gate: Option<Arc<dyn Gate>>,
+        group: &task::Group,
+    ) -> Result<Self, StartError> {
         if options.endpoints.is_empty() {
             return Err(StartError::NoEndpoint);
         }
@@ -152,7 +168,7 @@ impl Connection {
         let (state_out, state) = watch::channel(State::default());
         let (current_out, current) = watch::channel(None);
         let (commands, received) = mpsc::channel(16);
-        let driver = drive::Driver::new(options, state_out, current_out, received, group.clone());
+        let driver = drive::Driver::new(options, gate, state_out, current_out, received, group.clone());
         group.spawn_until_stopped("connection", driver.run());
         Ok(Self { state, current, commands, bearer, ends_with_drain: false })
     }

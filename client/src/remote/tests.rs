@@ -247,7 +247,7 @@ async fn a_server_that_restarts_is_met_although_a_slow_one_is_waited_for() {
     (0..3).for_each(|_| timeouts.silence());
     let endpoints = [silent.local_addr().expect("address").into(), restarting.into()];
     let began = clock::now();
-    let dialed = dial::dial_any(&endpoints, &authority.client_config(), None, timeouts).await;
+    let dialed = dial::dial_any(&endpoints, &authority.client_config(), None, None, timeouts).await;
     assert_eq!(dialed.ok().map(|dialed| dialed.endpoint), Some(restarting.into()));
     pintle_base::assert_speed!(began.elapsed() < timeouts.dial() / 2, "{:?}", began.elapsed());
 }
@@ -260,7 +260,7 @@ async fn a_joining_client_trusts_the_pinned_ca_and_no_other() {
     let wrong = tls::CaPin::parse(&"ab".repeat(32)).expect("pin");
     for (pin, trusted) in [(right, true), (wrong, false)] {
         let endpoint = vec![Endpoint::from(server.address)];
-        let result = dial::dial_any(&endpoint, &tls::pinned(&pin).expect("config"), None, Timeouts::LONGEST).await;
+        let result = dial::dial_any(&endpoint, &tls::pinned(&pin).expect("config"), None, None, Timeouts::LONGEST).await;
         assert_eq!(result.is_ok(), trusted);
         assert_eq!(pin.found().is_some(), trusted);
     }
@@ -270,7 +270,7 @@ async fn a_joining_client_trusts_the_pinned_ca_and_no_other() {
 async fn a_server_of_another_cluster_is_refused_and_named() {
     let (ours, theirs) = (Authority::new(), Authority::new());
     let server = Server::start("a", &theirs).await;
-    let failure = dial::dial_any(&[server.address.into()], &ours.client_config(), None, Timeouts::LONGEST).await;
+    let failure = dial::dial_any(&[server.address.into()], &ours.client_config(), None, None, Timeouts::LONGEST).await;
     let text = failure.err().expect("refused").texts.join("; ");
     assert!(text.contains(&server.address.to_string()) && text.contains("certificate"), "{text}");
 }
@@ -283,14 +283,14 @@ async fn a_server_that_is_slow_is_waited_for_longer_the_next_time() {
     let endpoint = [silent.local_addr().expect("address").into()];
     let mut timeouts = Timeouts::FIRST;
     let began = clock::now();
-    let failures = dial::dial_any(&endpoint, &authority.client_config(), None, timeouts).await.err().expect("nobody");
+    let failures = dial::dial_any(&endpoint, &authority.client_config(), None, None, timeouts).await.err().expect("nobody");
     assert!(failures.silence && began.elapsed() >= limits::DIAL_TIMEOUT, "{failures:?}");
     timeouts.silence();
     let began = clock::now();
-    let again = dial::dial_any(&endpoint, &authority.client_config(), None, timeouts).await;
+    let again = dial::dial_any(&endpoint, &authority.client_config(), None, None, timeouts).await;
     assert!(again.is_err_and(|failures| failures.silence) && began.elapsed() >= limits::DIAL_TIMEOUT * 2);
     drop(silent);
-    let refused = dial::dial_any(&endpoint, &authority.client_config(), None, timeouts).await.err().expect("nobody");
+    let refused = dial::dial_any(&endpoint, &authority.client_config(), None, None, timeouts).await.err().expect("nobody");
     assert!(!refused.silence, "who refuses is not slow: {refused:?}");
 }
 
@@ -310,4 +310,36 @@ fn options_that_cannot_work_are_refused() {
 #[allow(dead_code)]
 fn is_a_grpc_service(connection: Connection) -> impl tonic::client::GrpcService<tonic::body::Body> {
     connection
+}
+
+/// Admits the server whose response begins with its name.
+struct OnlyServer(&'static str);
+
+impl Gate for OnlyServer {
+    fn path(&self) -> &'static str {
+        "/name"
+    }
+
+    fn check(&self, _: &Endpoint, answer: &gate::Answer) -> Result<(), String> {
+        if answer.body.starts_with(self.0.as_bytes()) { Ok(()) } else { Err("it is another".to_owned()) }
+    }
+
+    fn enter<'a>(&'a self, _: &'a gate::Answer) -> BoxFuture<'a, ()> {
+        Box::pin(std::future::ready(()))
+    }
+}
+
+#[tokio::test]
+async fn server_that_the_gate_refuses_is_skipped_with_the_reason() {
+    let authority = Authority::new();
+    let (a, b) = (Server::start("a", &authority).await, Server::start("b", &authority).await);
+    let dial = async |endpoints: &[Endpoint]| {
+        dial::dial_any(endpoints, &authority.client_config(), None, Some(&OnlyServer("b")), Timeouts::LONGEST).await
+    };
+
+    let dialed = dial(&[a.address.into(), b.address.into()]).await.expect("b is admitted");
+    assert_eq!(dialed.endpoint, b.address.into());
+
+    let failures = dial(&[a.address.into()]).await.err().expect("a is refused");
+    assert_eq!(failures.texts, [format!("{} is not used: it is another", a.address)]);
 }
