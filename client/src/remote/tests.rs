@@ -260,7 +260,8 @@ async fn a_joining_client_trusts_the_pinned_ca_and_no_other() {
     let wrong = tls::CaPin::parse(&"ab".repeat(32)).expect("pin");
     for (pin, trusted) in [(right, true), (wrong, false)] {
         let endpoint = vec![Endpoint::from(server.address)];
-        let result = dial::dial_any(&endpoint, &tls::pinned(&pin).expect("config"), None, None, Timeouts::LONGEST).await;
+        let result =
+            dial::dial_any(&endpoint, &tls::pinned(&pin).expect("config"), None, None, Timeouts::LONGEST).await;
         assert_eq!(result.is_ok(), trusted);
         assert_eq!(pin.found().is_some(), trusted);
     }
@@ -283,14 +284,16 @@ async fn a_server_that_is_slow_is_waited_for_longer_the_next_time() {
     let endpoint = [silent.local_addr().expect("address").into()];
     let mut timeouts = Timeouts::FIRST;
     let began = clock::now();
-    let failures = dial::dial_any(&endpoint, &authority.client_config(), None, None, timeouts).await.err().expect("nobody");
+    let failures =
+        dial::dial_any(&endpoint, &authority.client_config(), None, None, timeouts).await.err().expect("nobody");
     assert!(failures.silence && began.elapsed() >= limits::DIAL_TIMEOUT, "{failures:?}");
     timeouts.silence();
     let began = clock::now();
     let again = dial::dial_any(&endpoint, &authority.client_config(), None, None, timeouts).await;
     assert!(again.is_err_and(|failures| failures.silence) && began.elapsed() >= limits::DIAL_TIMEOUT * 2);
     drop(silent);
-    let refused = dial::dial_any(&endpoint, &authority.client_config(), None, None, timeouts).await.err().expect("nobody");
+    let refused =
+        dial::dial_any(&endpoint, &authority.client_config(), None, None, timeouts).await.err().expect("nobody");
     assert!(!refused.silence, "who refuses is not slow: {refused:?}");
 }
 
