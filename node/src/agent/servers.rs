@@ -2,7 +2,7 @@
 //! checkpoint, so an agent also restarts after all its configured servers were replaced. Leaves a server that has no
 //! quorum.
 //!
-//! Invariant: configured addresses stay in the list.
+//! Invariant: configured addresses stay in the list. A server of another history cannot change it ([`super::history`]).
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -7,6 +7,7 @@
 //! checkpoint alone; Secrets and tokens are written only to a tmpfs, never to disk.
 
 mod directory;
+pub(crate) mod history;
 mod nodes;
 
 use std::io;
@@ -34,6 +35,9 @@ use crate::pods::references::Saved;
 use crate::pods::tokens::SavedToken;
 use crate::run_dir::is_memory;
 use directory::CheckpointDir;
+
+/// Below the data directory.
+const DIRECTORY: &str = "checkpoint";
 
 /// Names of the files.
 pub mod kind {
@@ -88,7 +92,7 @@ impl Checkpoint {
         if !options.checkpoint {
             return Self { files: None, secrets: None };
         }
-        let files = usable(CheckpointDir::open(&options.data_dir.join("checkpoint")), "the agent's state");
+        let files = usable(CheckpointDir::open(&options.data_dir.join(DIRECTORY)), "the agent's state");
         let in_memory = |dir: &PathBuf| {
             let directory = CheckpointDir::open(dir)?;
             let refused = || io::Error::other(format!("{} is not on a file system in memory", dir.display()));

@@ -17,6 +17,7 @@ use sha2::{Digest, Sha256};
 use x509_parser::prelude::FromDer;
 
 use super::JoinError;
+use crate::history;
 
 const CA: &str = "ca.crt";
 /// The CAs that rotations have replaced. They are not trusted; they only show that an old join token was for this
@@ -148,7 +149,8 @@ impl Identity {
         Ok(Some(Self::new(ca, certificate.as_bytes().to_vec(), key.to_owned())))
     }
 
-    /// Writes the files, owner-readable only.
+    /// Writes the files, owner-readable only. A node that gets its first certificate is being joined on purpose, so it
+    /// forgets the history that it followed before.
     pub fn store(&self, data_dir: &Path) -> Result<(), JoinError> {
         let write = || {
             let dir = dir(data_dir);
@@ -157,6 +159,12 @@ impl Identity {
             let lock = fs::File::open(&dir)?;
             if let Err(error) = lock.lock() {
                 tracing::debug!(%error, "writing the certificate files without a lock");
+            }
+            if !dir.join(PAIR).try_exists()? {
+                match fs::remove_file(history::file(data_dir)) {
+                    Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                    _ => (),
+                }
             }
             durable::replace_private(&dir.join(CA), &self.ca)?;
             let mut pair = self.certificate.clone();

@@ -1,5 +1,7 @@
 //! Registers the Node and updates its status: at once for changes that affect scheduling, within ten seconds for other
 //! changes, and every five minutes otherwise.
+//!
+//! Invariant: a running agent registers again only if a restore has lost its Node, never if someone has deleted it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -50,10 +52,12 @@ pub struct Heartbeat {
     pub drivers: Arc<Drivers>,
     pub devices: watch::Receiver<Counts>,
     pub plugins: Arc<Devices>,
+    /// Counts the restores of the cluster that the agent has followed.
+    pub restores: watch::Receiver<u64>,
 }
 
 /// Creates the Node object, or brings an existing one up to date. Tries until it succeeds.
-async fn register(options: &NodeOptions, machine: &Machine, client: &kube::Client, runtime: &dyn Runtime) {
+async fn register(options: &NodeOptions, machine: &Machine, client: &kube::Client, runtime: &dyn Runtime) -> Node {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
     loop {
         let situation = Situation {
@@ -62,7 +66,7 @@ async fn register(options: &NodeOptions, machine: &Machine, client: &kube::Clien
             ..Situation::default()
         };
         match try_register(options, machine, client, &situation).await {
-            Ok(_) => return,
+            Ok(node) => return node,
             Err(error) => tracing::warn!(error = %Chain(&error), "node not registered, will retry"),
         }
         clock::sleep(backoff.next_delay()).await;
@@ -92,8 +96,28 @@ async fn try_register(
 struct Reported {
     at: Option<clock::Instant>,
     gone: bool,
+    /// The number of restores when the Node was last known to exist, or to be deleted.
+    restores: u64,
+    /// The uid of a Node that was registered after a restore, until it has its pod CIDR.
+    awaits_cidr: Option<String>,
     /// The reported volumes in use and device counts.
     plugged: Plugged,
+}
+
+impl Reported {
+    /// Whether a Node that is missing after this many `restores` was lost by one of them.
+    fn is_lost_by_restore(&self, restores: u64) -> bool {
+        !self.gone && restores != self.restores
+    }
+
+    /// Whether the node still has the pod CIDR from before a restore, which may now be another node's.
+    fn has_stale_cidr(&mut self, known: Option<&Node>) -> bool {
+        let has_cidr = |node: &Node| node.spec.as_ref().is_some_and(|spec| spec.pod_cidr.is_some());
+        if known.is_some_and(|node| node.metadata.uid == self.awaits_cidr && has_cidr(node)) {
+            self.awaits_cidr = None;
+        }
+        self.awaits_cidr.is_some()
+    }
 }
 
 type Plugged = (BTreeSet<String>, Counts);
@@ -103,7 +127,7 @@ impl Heartbeat {
     pub async fn run(mut self) {
         register(&self.options, &self.machine, &self.client, self.runtime.as_ref()).await;
         let mut changes = self.nodes.changes();
-        let mut reported = Reported::default();
+        let mut reported = Reported { restores: *self.restores.borrow(), ..Reported::default() };
         let mut images = Vec::new();
         let mut images_read = None::<clock::Instant>;
         let mut in_use = self.drivers.in_use();
@@ -119,6 +143,10 @@ impl Heartbeat {
             }
             situation.images.clone_from(&images);
             let known = self.nodes.get(&Key::cluster(self.options.node_name.clone()));
+            if reported.has_stale_cidr(known.as_deref()) {
+                situation.problems.push(NO_POD_CIDR.to_owned());
+            }
+            let is_restored = *self.restores.borrow_and_update() != reported.restores;
             let old = known.as_ref().and_then(|node| node.status.clone()).unwrap_or_default();
             let conditions = old.conditions.as_deref().unwrap_or_default();
             let mut status = node::status(&self.options, &self.machine, &situation, conditions, &time_now());
@@ -141,6 +169,8 @@ impl Heartbeat {
             let age = reported.at.map(|at| at.elapsed());
             let due = match age {
                 None => true,
+                // The response shows whether the Node still exists.
+                Some(_) if is_restored => true,
                 // Pods wait for this.
                 Some(_) if reported.plugged != plugged => true,
                 Some(age) if owes => age >= CHECK_INTERVAL / 4,
@@ -166,6 +196,7 @@ impl Heartbeat {
                 true = async { in_use.changed().await.is_ok() } => (),
                 true = async { self.devices.changed().await.is_ok() } => (),
                 true = async { problems.changed().await.is_ok() } => (),
+                true = async { self.restores.changed().await.is_ok() } => (),
             }
         }
     }
@@ -174,18 +205,32 @@ impl Heartbeat {
         let api: Api<Node> = Api::all(self.client.clone());
         let mut body = json!({ "status": status });
         withdrawn.into_iter().for_each(|resource| body["status"]["allocatable"][resource] = json!(null));
+        let restores = *self.restores.borrow();
         match api.patch_status(&self.options.node_name, &PatchParams::default(), &Patch::Merge(body)).await {
             Ok(_) => {
                 self.drivers.reported(plugged.0.clone());
-                *reported = Reported { at: Some(clock::now()), gone: false, plugged };
+                let awaits_cidr = reported.awaits_cidr.take();
+                *reported = Reported { at: Some(clock::now()), gone: false, restores, awaits_cidr, plugged };
             }
-            Err(kube::Error::Api(status)) if status.code == 404 => {
-                // The Node was deleted. Registering it again automatically would make it schedulable again.
-                if !std::mem::replace(&mut reported.gone, true) {
-                    tracing::warn!("the node object was deleted; restart this agent to register the node again");
-                }
-            }
+            Err(kube::Error::Api(status)) if status.code == 404 => self.handle_missing_node(reported).await,
             Err(error) => tracing::debug!(error = %Chain(&error), "node status not reported, will retry"),
+        }
+    }
+
+    async fn handle_missing_node(&self, reported: &mut Reported) {
+        let restores = *self.restores.borrow();
+        if reported.is_lost_by_restore(restores) {
+            tracing::warn!("the restored cluster does not have this node; registering it again");
+            let node = register(&self.options, &self.machine, &self.client, self.runtime.as_ref()).await;
+            *reported = Reported { restores, awaits_cidr: node.metadata.uid, ..Reported::default() };
+            return;
+        }
+
+        // The Node was deleted. Registering it again automatically would make it schedulable again.
+        reported.restores = restores;
+        reported.awaits_cidr = None;
+        if !std::mem::replace(&mut reported.gone, true) {
+            tracing::warn!("the node object was deleted; restart this agent to register the node again");
         }
     }
 
@@ -221,6 +266,27 @@ fn state<'s>(status: &'s NodeStatus, kind: &str) -> Option<&'s str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_node_that_a_restore_has_lost_is_registered_again() {
+        let registered = Reported { restores: 1, ..Reported::default() };
+        assert!(registered.is_lost_by_restore(2));
+        assert!(!registered.is_lost_by_restore(1), "deleted in the same history");
+        assert!(!Reported { gone: true, ..registered }.is_lost_by_restore(2), "deleted before the restore");
+    }
+
+    #[test]
+    fn node_that_registered_again_is_not_ready_before_its_new_pod_cidr() {
+        let node = |uid: &str, cidr: Option<&str>| -> Node {
+            serde_json::from_value(json!({ "metadata": { "uid": uid }, "spec": { "podCIDR": cidr } })).expect("a node")
+        };
+        let mut reported = Reported { awaits_cidr: Some("new".to_owned()), ..Reported::default() };
+        assert!(reported.has_stale_cidr(Some(&node("old", Some("10.244.1.0/24")))));
+        assert!(reported.has_stale_cidr(None));
+        assert!(reported.has_stale_cidr(Some(&node("new", None))));
+        assert!(!reported.has_stale_cidr(Some(&node("new", Some("10.244.2.0/24")))));
+        assert!(!reported.has_stale_cidr(None));
+    }
 
     #[test]
     fn restart_of_the_agent_does_not_make_a_ready_node_not_ready() {
