@@ -27,6 +27,8 @@ mod dra;
 mod evictions;
 mod fencing;
 mod fencing_gate;
+#[doc(hidden)]
+pub mod history;
 pub mod images;
 pub mod join;
 pub mod limits;
@@ -75,6 +77,8 @@ use pintle_kinds as _;
 use tokio::sync::Semaphore;
 
 #[doc(hidden)]
+pub use checkpoint::history::saved_history;
+#[doc(hidden)]
 pub use compat::options::{AgentOptions, AgentSettings};
 #[doc(hidden)]
 pub use compat::{run, run_network, run_with};
@@ -92,6 +96,7 @@ pub use pintle_dataplane::dns;
 pub use readiness::API_READY_PATH;
 pub use run_dir::forget_secrets;
 
+use agent::history::HistoryGate;
 use agent::{Agent, Chosen};
 use join::Identity;
 
@@ -152,9 +157,11 @@ async fn run_on(options: NodeOptions, chosen: Chosen, group: &Group) -> Result<(
         identity = join_with_retry(&options, group) => identity?,
         () = token.cancelled() => return Ok(()),
     };
-    let connection = connect(&options, &identity, group)?;
+    let gate = HistoryGate::open(options.data_dir.clone()).await;
+    let restores = gate.restores();
+    let connection = connect(&options, &identity, gate, group)?;
     let group = group.clone();
-    let agent = blocking::run(move || Agent::new(options, identity, connection, chosen, &group)).await;
+    let agent = blocking::run(move || Agent::new(options, identity, connection, restores, chosen, &group)).await;
     tokio::select! {
         () = agent.run() => (),
         () = token.cancelled() => (),
@@ -202,11 +209,16 @@ async fn join_with_retry(options: &NodeOptions, group: &Group) -> Result<Identit
     }
 }
 
-fn connect(options: &NodeOptions, identity: &Identity, group: &Group) -> Result<Connection, AgentError> {
+fn connect(
+    options: &NodeOptions,
+    identity: &Identity,
+    gate: Arc<HistoryGate>,
+    group: &Group,
+) -> Result<Connection, AgentError> {
     let endpoints = join::endpoints(&options.servers).map_err(AgentError::Join)?;
     let mut settings = client_remote::Options::new(endpoints, identity.client_config().map_err(AgentError::Join)?);
     settings.server_name.clone_from(&options.server_name);
-    Connection::start(settings, group).map_err(AgentError::Connection)
+    Connection::start_with_gate(settings, Some(gate), group).map_err(AgentError::Connection)
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@
 pub(crate) mod beside_kubelet;
 mod credentials;
 mod dataplane;
+pub(crate) mod history;
 mod networking;
 mod resolvers;
 mod servers;
@@ -93,6 +94,8 @@ pub struct Agent {
     options: Arc<NodeOptions>,
     identity: Identity,
     connection: Connection,
+    /// Counts the restores of the cluster that the connection has followed.
+    restores: watch::Receiver<u64>,
     client: kube::Client,
     machine: Machine,
     chosen: Chosen,
@@ -118,6 +121,7 @@ impl Agent {
         options: Arc<NodeOptions>,
         identity: Identity,
         connection: Connection,
+        restores: watch::Receiver<u64>,
         chosen: Chosen,
         group: &Group,
     ) -> Self {
@@ -138,6 +142,7 @@ impl Agent {
             options,
             identity,
             connection,
+            restores,
             client,
             machine,
             chosen,
@@ -228,6 +233,7 @@ impl Agent {
             drivers: Arc::clone(&self.drivers),
             devices: self.devices.counts(),
             plugins: Arc::clone(&self.devices),
+            restores: self.restores.clone(),
         };
         self.group.spawn_until_stopped("heartbeat", heartbeat.run());
     }
