@@ -1,6 +1,7 @@
 //! The server that has received a request of the administration API, and coordinates what it asks for. The protocols
 //! add their requests as methods.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,9 +24,11 @@ use tower::ServiceExt;
 
 use crate::data_dir::FORMAT;
 use crate::health::{self, CheckedStatus};
+use crate::history::{self, Probe, Standing};
 use crate::identity::STATUS_TIMEOUT;
 use crate::limits;
 use crate::parts::Parts;
+use crate::view::History;
 
 /// The size limit of a Kubernetes API response: one object, or the bindings of all users.
 const RESPONSE_BYTES: usize = 64 << 20;
@@ -38,6 +41,13 @@ pub struct Coordinator {
     pub api: ApiServer,
 }
 
+/// The cluster's status, and what the servers have said about their histories. See [`CheckedStatus`].
+struct Survey {
+    cluster: ClusterStatus,
+    foreign: BTreeMap<String, String>,
+    unrecorded: Vec<String>,
+}
+
 impl Coordinator {
     /// Returns the cluster's status, and what the voters report about their health. Needs no quorum.
     pub async fn checked_status(&self) -> Result<CheckedStatus, Status> {
@@ -46,17 +56,20 @@ impl Coordinator {
         let voters = raft.voters().map(|peer| (peer.name.clone(), peer.client_addr.clone())).collect();
 
         // With a shorter timeout, a busy server could report good health and yet count as down.
-        let status = self.status_within(limits::HEALTH_REPORT_TIMEOUT);
-        let (cluster, findings) = tokio::join!(status, health::check(&https, voters));
+        let survey = self.survey(limits::HEALTH_REPORT_TIMEOUT);
+        let (Survey { cluster, foreign, unrecorded }, findings) = tokio::join!(survey, health::check(&https, voters));
 
         let view = self.parts.shared.view();
-        let mut disabled = std::collections::BTreeMap::new();
+        let mut disabled = BTreeMap::new();
         for MemberStatus { member, .. } in cluster.members.iter().filter(|status| !status.member.witness) {
             if let Some(record) = view.servers.get(&member.id) {
                 disabled.insert(member.name.clone(), record.disabled.clone());
             }
         }
-        Ok(CheckedStatus { cluster, findings, disabled })
+
+        let history =
+            history::own(&view, &self.parts.raft).map(|own| History { id: own.id, branch: view.branch.clone() });
+        Ok(CheckedStatus { cluster, findings, disabled, history, foreign, unrecorded })
     }
 
     /// Returns the cluster's status. Needs no quorum.
@@ -66,14 +79,20 @@ impl Coordinator {
 
     /// Like [`Self::status`], with the time that each server has to respond.
     pub(crate) async fn status_within(&self, timeout: Duration) -> ClusterStatus {
+        self.survey(timeout).await.cluster
+    }
+
+    async fn survey(&self, timeout: Duration) -> Survey {
         let (parts, view) = (&self.parts, self.parts.shared.view());
         let raft = parts.raft.status();
         let member = async |member: PeerStatus| {
             let record = view.servers.get(&member.peer.id).cloned().unwrap_or_default();
-            let status = parts.identity.member_status_within(&member.peer.client_addr, timeout).await;
+            let address = &member.peer.client_addr;
+            let status = parts.identity.member_status_within(address, timeout);
+            let (status, probe) = tokio::join!(status, self.probe_history(address, timeout));
             // Another server may have taken over the address.
             let header = status.and_then(|status| status.header).filter(|header| header.member_id == member.peer.id);
-            MemberStatus {
+            let status = MemberStatus {
                 member: MemberConfig::from_peer(&member.peer),
                 voter: member.voter,
                 leader: raft.leader == Some(member.peer.id),
@@ -82,11 +101,31 @@ impl Coordinator {
                 api_address: record.api_address,
                 backup: record.backup,
                 rotation_error: record.keys.error,
-            }
+            };
+            (status, probe)
         };
-        let mut members = join_all(parts.raft.members().into_iter().map(member)).await;
-        members.sort_by(|one, other| one.member.name.cmp(&other.member.name));
-        ClusterStatus {
+        let mut probed = join_all(parts.raft.members().into_iter().map(member)).await;
+        probed.sort_by(|(one, _), (other, _)| one.member.name.cmp(&other.member.name));
+
+        let own = history::own(&view, &parts.raft);
+        let raft_problems: BTreeMap<u64, String> = parts.raft.peer_problems().into_iter().collect();
+        let mut members = Vec::new();
+        let mut foreign = BTreeMap::new();
+        let mut unrecorded = Vec::new();
+        for (mut status, probe) in probed {
+            match probe.standing(own.as_ref(), raft_problems.get(&status.member.id).map(String::as_str)) {
+                Standing::Member if probe.lacks_record() => unrecorded.push(status.member.name.clone()),
+                Standing::Member => (),
+                Standing::Unknown => status.revision = None,
+                Standing::Foreign(what) => {
+                    status.revision = None;
+                    foreign.insert(status.member.name.clone(), what);
+                }
+            }
+            members.push(status);
+        }
+
+        let cluster = ClusterStatus {
             server: parts.settings.me.name.clone(),
             members,
             term: raft.term,
@@ -98,7 +137,13 @@ impl Coordinator {
             // Without an id, no server has had a quorum yet to store the format.
             is_upgrade_unconfirmed: view.cluster_id != 0 && view.format < FORMAT,
             skewed_nodes: self.skewed_nodes(),
-        }
+        };
+        Survey { cluster, foreign, unrecorded }
+    }
+
+    async fn probe_history(&self, client_address: &str, timeout: Duration) -> Probe {
+        let Ok(https) = self.parts.identity.https() else { return Probe::Failed };
+        history::probe(&https, client_address, timeout).await
     }
 
     /// The nodes whose agents this server refuses for their version, with the reason.
@@ -126,7 +171,7 @@ impl Coordinator {
     }
 
     /// Lists objects page by page, and maps each with `take`.
-    pub(crate) async fn list<T>(&self, path: &str, query: &str, take: impl Fn(&Value) -> T) -> Result<Vec<T>, Status> {
+    pub async fn list<T>(&self, path: &str, query: &str, take: impl Fn(&Value) -> T) -> Result<Vec<T>, Status> {
         let (mut all, mut next) = (Vec::new(), String::new());
         loop {
             let path = format!("{path}?limit={PAGE_OBJECTS}&continue={next}&{query}");

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use pintle_base::task::Group;
+use pintle_common::exit::Exit;
 use pintle_raft as raft;
 use pintle_store::{Store, StoreMachine, StoreOptions};
 
@@ -28,6 +29,21 @@ impl fmt::Display for Damaged {
 }
 
 impl std::error::Error for Damaged {}
+
+/// The error of a member that was removed or is refused. Starting it again cannot help before an operator acts.
+#[derive(Debug)]
+pub struct Permanent {
+    pub exit: Exit,
+    pub message: String,
+}
+
+impl fmt::Display for Permanent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for Permanent {}
 
 /// Returns the error context for an address that cannot be bound.
 pub fn taken(address: SocketAddr) -> String {

@@ -14,9 +14,10 @@ use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use pintle_base::task::Group;
-use pintle_cluster::member::taken;
+use pintle_cluster::member::{Permanent, taken};
 pub use pintle_cluster::member::{open, refused, start};
 use pintle_cluster::membership::removal;
+use pintle_common::exit::{self, Exit};
 use pintle_common::pki;
 use pintle_raft as raft;
 use pintle_store::{Store, etcd};
@@ -29,6 +30,10 @@ use crate::systemd_notify;
 /// rest of the shutdown depends only on the disk.
 const DRAIN: Duration = Duration::from_secs(4);
 const HAND_OVER: Duration = Duration::from_secs(2);
+
+/// Names the exit code of a member that was removed or is refused, so that a service manager does not start it again.
+/// It is not the default, because etcd exits with 0 when it is removed.
+const NO_RESTART_CODE: &str = "PINTLE_NO_RESTART_EXIT_CODE";
 
 /// The lock file in a data directory.
 pub const LOCK: &str = "lock";
@@ -94,6 +99,18 @@ pub fn spawn_listener(serving: impl Future<Output = Result<(), etcd::ServeError>
     })
 }
 
+/// The exit code for `error`, which has ended any command.
+pub fn exit_code(error: &anyhow::Error) -> i32 {
+    match error.downcast_ref::<Permanent>() {
+        Some(permanent) => no_restart_code().map_or(permanent.exit as i32, i32::from),
+        None => exit::code(error),
+    }
+}
+
+fn no_restart_code() -> Option<u8> {
+    std::env::var(NO_RESTART_CODE).ok()?.parse().ok()
+}
+
 /// Waits for the stop request, then shuts down gracefully: transfers leadership, drains requests and syncs to disk.
 ///
 /// # Errors
@@ -102,15 +119,24 @@ pub fn spawn_listener(serving: impl Future<Output = Result<(), etcd::ServeError>
 pub async fn run_to_end(
     store: &Store,
     handle: &raft::Handle,
+    data_dir: &Path,
     server: &Group,
     consensus: &Group,
     fronts: Vec<JoinHandle<()>>,
 ) -> Result<()> {
     server.spawn_until_stopped("service-manager", systemd_notify::ready(handle.clone()));
-    removal::watch(handle, server);
+    if std::env::var_os(NO_RESTART_CODE).is_some() && no_restart_code().is_none() {
+        tracing::warn!("{NO_RESTART_CODE} is not a number from 0 to 255, and has no effect");
+    }
+    let removed = removal::watch(handle, data_dir, server);
     let failure = tokio::select! {
         () = server.stopping() => server.panicked(),
-        reason = handle.stop_reason() => Some(reason.to_string()),
+        reason = handle.stop_reason() => match reason {
+            raft::StopReason::Refused(advice) => {
+                return Err(Permanent { exit: Exit::Failure, message: format!("server ends: {advice}") }.into());
+            }
+            reason => Some(reason.to_string()),
+        },
         reason = store.failed() => Some(format!("read the state: {reason}")),
     };
     if let Some(reason) = failure {
@@ -123,6 +149,11 @@ pub async fn run_to_end(
     handle.stop_at_once().await;
     consensus.stop(DRAIN).await.context("stop consensus")?;
     tracing::info!("server stopped");
+
+    if removed.is_cancelled() && no_restart_code().is_some() {
+        let message = "this member was removed from its cluster; uninstall it, or join it again".to_owned();
+        return Err(Permanent { exit: Exit::Conflict, message }.into());
+    }
     Ok(())
 }
 

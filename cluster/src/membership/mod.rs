@@ -6,6 +6,7 @@
 mod changes;
 pub mod discovery;
 pub mod plan;
+pub mod record;
 pub mod removal;
 #[cfg(test)]
 mod simulation;
@@ -28,6 +29,7 @@ const PROMOTION_RETRY: Duration = Duration::from_millis(250);
 /// Starts the tasks that need no quorum. A server whose address has changed finds the leader only through them.
 pub fn start(parts: &Parts, group: &Group) {
     group.spawn_until_stopped("addresses", publish_addresses(parts.raft.clone(), parts.settings.me.to_peer()));
+    group.spawn_until_stopped("member-record", record::keep_current(parts.clone()));
     if parts.settings.me.witness {
         group.spawn_until_stopped("witness", hand_over_leadership(parts.raft.clone()));
     }

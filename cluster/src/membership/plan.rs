@@ -7,8 +7,10 @@ use pintle_common::config::MemberConfig;
 use pintle_common::exit::{self, Exit};
 use pintle_raft::{self as raft, Description, Peer, PeerStatus};
 
+use super::record::{self, MemberRecord};
 use crate::errors::{conflict, not_found};
 use crate::limits;
+use crate::member::Permanent;
 use crate::settings::Settings;
 
 /// Refuses a joining machine whose clock showed `time`, if that is too far from the server's.
@@ -91,6 +93,35 @@ impl Start {
     }
 }
 
+/// The settings of an empty server that `record` shows to be a member: it joins, whatever its configuration says, and
+/// also asks the recorded servers. `None` if the record is from an earlier life of the machine.
+pub fn recall(settings: &Settings, record: &MemberRecord, ca_keys: &[String]) -> Option<Settings> {
+    let has_other_keys = !record.ca_keys.iter().any(|key| ca_keys.contains(key));
+    let has_joined_again = settings.join && record.id != settings.me.id;
+    if has_other_keys || has_joined_again {
+        return None;
+    }
+
+    let members = record::merge(&settings.me.name, &settings.members, &record.members);
+    Some(Settings { join: true, members, ..settings.clone() })
+}
+
+/// Refuses to start the only server of a cluster without its data. `settings` are from [`recall`].
+pub fn require_others(settings: &Settings) -> anyhow::Result<()> {
+    if settings.members.len() > 1 {
+        return Ok(());
+    }
+
+    let text = format!(
+        "server {} has belonged to a cluster and knows no other server, but {} has no data: mount its disk, or run \
+         `pintle restore`. To found a new, empty cluster instead, delete {}",
+        settings.me.name,
+        settings.data_dir.display(),
+        record::path(&settings.pki_dir, &settings.me.name).display()
+    );
+    Err(exit::with(Exit::Usage, text))
+}
+
 /// The search of a server with an empty data directory for its cluster.
 #[derive(Debug)]
 pub struct Discovery {
@@ -125,8 +156,9 @@ impl Discovery {
 
     /// Fails once the cluster has repeatedly not listed this server.
     pub fn next(&mut self, settings: &Settings, responses: Vec<Description>) -> anyhow::Result<Discovered> {
-        let known = responses.into_iter().filter(|cluster| !cluster.members.is_empty());
-        let Some(cluster) = known.max_by_key(|cluster| cluster.index) else {
+        let known: Vec<_> = responses.into_iter().filter(|cluster| !cluster.members.is_empty()).collect();
+        let responders = known.len();
+        let Some(cluster) = known.into_iter().max_by_key(|cluster| cluster.index) else {
             return Ok(if settings.join { Discovered::NoResponse } else { Discovered::NoCluster });
         };
         if cluster.members.iter().any(|member| member.id == settings.me.id) {
@@ -135,7 +167,7 @@ impl Discovery {
 
         self.refusals += 1;
         if self.refusals >= limits::DISCOVERY_ATTEMPTS {
-            return Err(not_a_member(&settings.me, &cluster));
+            return Err(not_a_member(settings, &cluster, responders));
         }
         Ok(Discovered::Unlisted)
     }
@@ -143,7 +175,7 @@ impl Discovery {
 
 fn within(settings: &Settings, cluster: Description) -> Discovered {
     // The first membership is the founders' proposal, which may still need this server's vote.
-    if cluster.index == 0 {
+    if cluster.index == 0 && !settings.join {
         return Discovered::Member { start: Start::as_configured(settings, cluster.cluster_id), other_address: None };
     }
 
@@ -155,16 +187,28 @@ fn within(settings: &Settings, cluster: Description) -> Discovered {
     Discovered::Member { start: Start { cluster_id: cluster.cluster_id, peers, join: true }, other_address }
 }
 
-fn not_a_member(me: &MemberConfig, cluster: &Description) -> anyhow::Error {
+fn not_a_member(settings: &Settings, cluster: &Description, responders: usize) -> anyhow::Error {
+    let me = &settings.me;
+    let cause = if settings.join {
+        "so it was removed, or the cluster was restored"
+    } else {
+        "and listing it in `members` does not add it"
+    };
     let names: Vec<&str> = cluster.members.iter().map(|member| member.name.as_str()).collect();
-    let text = format!(
-        "server {} (id {}) is not a member of the running cluster of {}, and listing it in `members` does not add it; \
+    let message = format!(
+        "server {} (id {}) is not a member of the running cluster of {}, {cause}; \
          join it with `pintle join ADDRESS --token TOKEN`, with a token from `pintle token create --server`",
         me.name,
         me.id,
         names.join(", ")
     );
-    exit::with(Exit::Conflict, text)
+
+    // A minority may not have heard of this server's join yet.
+    if responders > cluster.members.len() / 2 {
+        Permanent { exit: Exit::Conflict, message }.into()
+    } else {
+        exit::with(Exit::Conflict, message)
+    }
 }
 
 /// A server's next step towards its vote.
@@ -209,9 +253,16 @@ pub struct RemovalCheck {
     was_member: bool,
     /// Checks in a row that did not list it.
     misses: u32,
+    /// Whether an earlier run found it removed, and no leader has shown otherwise since.
+    is_marked: bool,
+    checks: u32,
 }
 
 impl RemovalCheck {
+    pub fn new(is_marked: bool) -> Self {
+        Self { is_marked, ..Self::default() }
+    }
+
     /// `members` is the newest membership that any reachable member knows.
     pub fn observe(&mut self, status: &raft::Status, members: &[Peer]) {
         // A joining member replays memberships from before it was added.
@@ -219,10 +270,20 @@ impl RemovalCheck {
 
         let is_missing = !members.is_empty() && members.iter().all(|member| member.id != status.id);
         self.misses = if self.was_member && is_missing { self.misses + 1 } else { 0 };
+
+        self.checks = self.checks.saturating_add(1);
+        if status.leader.is_some() && !is_missing {
+            self.is_marked = false;
+        }
+    }
+
+    pub fn is_marked(&self) -> bool {
+        self.is_marked
     }
 
     pub fn is_removed(&self) -> bool {
-        self.misses >= limits::REMOVAL_CONFIRMATIONS
+        let has_nobody_to_ask = self.is_marked && self.checks >= limits::REMOVAL_LEADERLESS_CHECKS;
+        self.misses >= limits::REMOVAL_CONFIRMATIONS || has_nobody_to_ask
     }
 }
 
@@ -233,6 +294,79 @@ mod tests {
     fn member(name: &str, ip: &str) -> MemberConfig {
         let [api, client, peer] = [6443, 2379, 2380].map(|port| format!("{ip}:{port}"));
         MemberConfig { name: name.to_owned(), id: name.len() as u64, api, client, peer, witness: false }
+    }
+
+    /// The settings of `a`, whose file lists only itself, after it has recorded `members`.
+    fn recalled(members: &[MemberConfig]) -> Settings {
+        let me = member("a", "10.0.0.1");
+        let settings = Settings { members: vec![me.clone()], me, ..Settings::default() };
+        let record = MemberRecord { id: 1, ca_keys: vec!["old".to_owned()], members: members.to_vec() };
+        recall(&settings, &record, &["new".to_owned(), "old".to_owned()]).expect("the record applies")
+    }
+
+    fn described(members: &[MemberConfig], index: u64) -> Description {
+        Description { cluster_id: 7, members: members.iter().map(MemberConfig::to_peer).collect(), index }
+    }
+
+    #[test]
+    fn former_member_waits_or_joins_and_never_founds() {
+        let all = [member("a", "10.0.0.1"), member("bb", "10.0.0.2"), member("ccc", "10.0.0.3")];
+        let settings = recalled(&all);
+        require_others(&settings).expect("it knows others");
+        let next = |responses| Discovery::new(&settings).and_then(|mut search| search.next(&settings, responses));
+
+        assert!(matches!(next(Vec::new()), Ok(Discovered::NoResponse)));
+        assert!(matches!(next(vec![described(&[], 0)]), Ok(Discovered::NoResponse)), "another empty server");
+        // The membership of a cluster that has never changed has the index 0.
+        for index in [0, 9] {
+            let Ok(Discovered::Member { start, .. }) = next(vec![described(&all, index)]) else { panic!("a member") };
+            assert!(start.join && start.peers.len() == 3, "{start:?}");
+        }
+    }
+
+    #[test]
+    fn only_server_without_data_is_refused() {
+        let refusal = require_others(&recalled(&[member("a", "10.0.0.9")])).expect_err("refused").to_string();
+        assert!(refusal.contains("pintle restore") && refusal.ends_with("member-a.json"), "{refusal}");
+    }
+
+    #[test]
+    fn record_ends_with_new_keys_or_a_new_join() {
+        let keys = ["key".to_owned()];
+        let record = MemberRecord { id: 5, ca_keys: keys.to_vec(), members: Vec::new() };
+        let founder = Settings { me: member("a", "10.0.0.1"), ..Settings::default() };
+
+        assert!(recall(&founder, &record, &keys).is_some(), "`pintle init` again, with the old keys");
+        assert!(recall(&founder, &record, &["other".to_owned()]).is_none());
+        assert!(recall(&Settings { join: true, ..founder }, &record, &keys).is_none());
+    }
+
+    #[test]
+    fn refusal_is_permanent_only_if_a_majority_has_responded() {
+        let others = [member("bb", "10.0.0.2"), member("ccc", "10.0.0.3")];
+        let settings = recalled(&others);
+        for (responders, is_permanent) in [(1, false), (2, true)] {
+            let mut search = Discovery::new(&settings).expect("it knows others");
+            let mut ask = || search.next(&settings, vec![described(&others, 9); responders]).err();
+            let refusal = (0..limits::DISCOVERY_ATTEMPTS).find_map(|_| ask()).expect("refused");
+            assert_eq!(refusal.is::<Permanent>(), is_permanent, "{refusal}");
+        }
+    }
+
+    #[test]
+    fn member_that_was_found_removed_stops_unless_a_leader_lists_it() {
+        let members = [member("a", "10.0.0.1").to_peer(), member("bb", "10.0.0.2").to_peer()];
+        let stops = |is_marked, leaders: [Option<u64>; 2]| {
+            let mut check = RemovalCheck::new(is_marked);
+            for leader in leaders.into_iter().chain([None; 10]) {
+                check.observe(&raft::Status { id: 1, leader, ..raft::Status::default() }, &members);
+            }
+            check.is_removed()
+        };
+
+        assert!(stops(true, [None, None]));
+        assert!(!stops(true, [None, Some(2)]), "the removal was lost with its leader");
+        assert!(!stops(false, [None, None]), "a partition");
     }
 
     #[test]

@@ -4,16 +4,18 @@
 //! Invariant: the cluster id is derived from the CA certificate only at bootstrap, so that the certificate can be
 //! renewed.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use pintle_base::clock;
 use pintle_base::task::Group;
 use pintle_cluster::backup::before_upgrade;
 use pintle_cluster::data_dir::Stamp;
 use pintle_cluster::identity::Identity;
-use pintle_cluster::membership::discovery::discover;
-use pintle_cluster::membership::plan::Start;
+use pintle_cluster::membership::discovery;
+use pintle_cluster::membership::plan::{self, Start};
 use pintle_cluster::settings::Settings;
 use pintle_cluster::shared;
 use pintle_common::exit::{self, Exit};
@@ -24,6 +26,9 @@ use pintle_store::{AutoCompaction, Store, StoreOptions};
 
 use super::ServerConfig;
 use crate::{VERSION, backup, member};
+
+/// How often a server that waits for the others looks whether its own disk was mounted.
+const MOUNT_CHECK: Duration = Duration::from_secs(1);
 
 /// Starts the store and Raft. Returns `None` if `server` stops while this member still looks for the others.
 pub(super) async fn start(
@@ -41,19 +46,29 @@ pub(super) async fn start(
     let stamp = Stamp { format: found.format, ..Stamp::new(VERSION, &identity.authority())? };
     let claimed = raft::claimed(&raft_dir).map_err(member::refused)?;
     let has_data = claimed.is_some() && !raft::repair::is_rejoining(&raft_dir);
+    // A repair may have set the stamp aside, after the other servers accepted this server's certificate.
+    if let Some((cluster_id, _)) = claimed
+        && (has_data || !found.ca_keys.is_empty())
+    {
+        check_authority(config, identity, cluster_id, &found, &stamp)?;
+    }
+
+    // A founder that was stopped while it rejoined has claimed its directory, and would found a cluster in it.
+    let recalled = discovery::recall(settings, identity)?;
+    let was_rejoining = recalled.is_some() && has_data && !raft::is_admitted(&raft_dir).map_err(member::refused)?;
     let Start { cluster_id, peers, join } = match claimed {
-        Some((cluster_id, _)) => {
-            // A repair may have set the stamp aside, after the other servers accepted this server's certificate.
-            if has_data || !found.ca_keys.is_empty() {
-                check_authority(config, identity, cluster_id, &found, &stamp)?;
+        Some((cluster_id, _)) if !was_rejoining => Start::as_configured(settings, cluster_id),
+        _ => {
+            if let Some(recalled) = &recalled {
+                plan::require_others(recalled)?;
             }
-            Start::as_configured(settings, cluster_id)
+            tokio::select! {
+                () = server.stopping() => return Ok(None),
+                start = find_cluster(recalled.as_ref().unwrap_or(settings), identity, &peering, &raft_dir) => start?,
+            }
         }
-        None => tokio::select! {
-            () = server.stopping() => return Ok(None),
-            start = discover(settings, identity, &peering) => start?,
-        },
     };
+
     let options = StoreOptions {
         cluster_id,
         member_id: me.id,
@@ -76,6 +91,32 @@ pub(super) async fn start(
     options.election_max = Duration::from_millis(config.election_max_ms);
     let handle = member::start(&store, machine, options, consensus).await?;
     Ok(Some((store, handle)))
+}
+
+/// Asks the other servers. Fails if data appears meanwhile: this process has neither locked nor checked that.
+async fn find_cluster(
+    settings: &Settings,
+    identity: &Identity,
+    peering: &raft::Peering,
+    raft_dir: &Path,
+) -> Result<Start> {
+    let has_appeared = || raft::is_admitted(raft_dir).unwrap_or(false);
+    let appears = async {
+        while !has_appeared() {
+            clock::sleep(MOUNT_CHECK).await;
+        }
+    };
+
+    tokio::select! {
+        () = appears => (),
+        start = discovery::discover(settings, identity, peering) => {
+            if !has_appeared() {
+                return start;
+            }
+        }
+    }
+    let text = format!("data has appeared in {}; start the server again", settings.data_dir.display());
+    Err(exit::with(Exit::Failure, text))
 }
 
 /// Refuses a data directory that was written under another CA.
