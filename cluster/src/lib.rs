@@ -13,6 +13,7 @@ pub mod coordinator;
 pub mod data_dir;
 pub mod errors;
 pub mod health;
+pub mod history;
 pub mod identity;
 mod limits;
 pub mod member;

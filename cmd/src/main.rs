@@ -236,7 +236,7 @@ fn exit_code(result: Result<()>) -> ExitCode {
             // final error.
             let mut stderr = ManuallyDrop::new(std::io::stderr().lock());
             let _ = writeln!(stderr, "pintle: {error:#}"); // there is nowhere else to report this
-            u8::try_from(exit::code(&error)).unwrap_or(FAILURE)
+            u8::try_from(member::exit_code(&error)).unwrap_or(FAILURE)
         }
     }
 }

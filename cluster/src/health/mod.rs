@@ -38,6 +38,15 @@ pub struct CheckedStatus {
     /// What each server has turned off, by its name.
     #[serde(default)]
     pub disabled: std::collections::BTreeMap<String, Vec<String>>,
+    /// The history of the server that responds, once it has data.
+    #[serde(default)]
+    pub history: Option<crate::view::History>,
+    /// What runs at the address of a member in its place, by the member's name. These count as down.
+    #[serde(default)]
+    pub foreign: std::collections::BTreeMap<String, String>,
+    /// The servers that cannot record their membership outside their data directory.
+    #[serde(default)]
+    pub unrecorded: Vec<String>,
 }
 
 /// Observes this server's Raft. Cheap to clone.

@@ -4,6 +4,7 @@
 mod acme;
 mod admin;
 mod check;
+mod cluster_history;
 mod config;
 mod consensus;
 mod dashboard;
@@ -190,7 +191,8 @@ async fn run_member(
     let shared = Shared::start(store.clone(), raft.clone(), clients.clone(), &server).await?;
     let health = Monitor::start(&me.name, &store, &raft, &server);
     let backups = Backups::new(backup::owner(&config), backup::settings(&config)?, store.clone(), server.clone());
-    let routes = health.routes().merge(backups.routes());
+    let history_routes = pintle_cluster::history::routes(&settings, &shared, &raft);
+    let routes = health.routes().merge(history_routes).merge(backups.routes());
     let front = start_etcd_listener(&store, &shared, routes, &identity, clients.clone(), client_listener, &server)?;
     let parts = Parts { settings, identity, store, raft, health, shared, backups, encryption, clients };
 
@@ -232,7 +234,14 @@ async fn run_member(
         upgrade::start(&parts, &server);
         anyhow::Ok(())
     };
-    let mut end = std::pin::pin!(member::run_to_end(&parts.store, &parts.raft, &server, &consensus, vec![front]));
+    let mut end = std::pin::pin!(member::run_to_end(
+        &parts.store,
+        &parts.raft,
+        &config.data_dir,
+        &server,
+        &consensus,
+        vec![front]
+    ));
     let served = tokio::select! {
         ended = &mut end => return ended,
         () = server.stopping() => Ok(()),
@@ -393,6 +402,7 @@ fn start_api(
     let api = ApiServer::with_plugins(settings, store.clone(), config.admission_plugins()?)
         .context("set up the API server")?;
     api.start(group);
+    cluster_history::mount(&api, parts);
     let raft = parts.raft.clone();
     api.watch_servers(Box::new(move || raft.peer_problems().into_iter().map(|(id, _)| id).collect()), group);
 

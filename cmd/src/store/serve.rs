@@ -97,7 +97,7 @@ async fn run_member(mut config: Config, repair: &Repair) -> Result<()> {
         backup.start(&store, &handle, &server)?;
     }
 
-    member::run_to_end(&store, &handle, &server, &consensus, fronts).await
+    member::run_to_end(&store, &handle, &config.data_dir, &server, &consensus, fronts).await
 }
 
 /// Refuses etcd's own data directory. A new cluster beside that data would look to clients as if everything were lost.

@@ -97,7 +97,7 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
     ),
     (
         "node",
-        "blocking tree
+        "blocking history tree
          credential_providers evictions metrics readiness retained_logs run_dir
          limits pod_spec
          container_logs fencing_gate plugins pressure_signals program shutdown
@@ -128,6 +128,7 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
          backup::copies backup::recorder backup::clock backup::service backup::pruning backup::uploads backup::keys
          backup::saving backup::shipper backup::sharing backup::repair backup::tasks backup
          parts
+         membership::record history
          coordinator record
          upgrade::plan upgrade
          rotation::plan rotation::keys rotation::follower rotation::nodes rotation::objects rotation
