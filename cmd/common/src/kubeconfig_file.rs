@@ -59,17 +59,37 @@ impl Access<'_> {
     /// [`Self::document`], and a context `CONTEXT-NAME` for each of several servers, to use when the first is down.
     pub fn document_with_servers(&self, members: &[MemberConfig]) -> Result<Value> {
         let mut document = self.document();
+        self.replace_servers(&mut document, members)?;
+        Ok(document)
+    }
+
+    /// Replaces the contexts of single servers. Entries that only have such a name are the user's, and stay.
+    fn replace_servers(&self, document: &mut Value, members: &[MemberConfig]) -> Result<()> {
+        let prefix = format!("{}-", self.context);
+        let is_of_server = |entry: &&Value| {
+            let context = json!({"cluster": entry["name"], "user": self.context});
+            entry["name"].as_str().is_some_and(|name| name.starts_with(&prefix))
+                && ["cluster", "user"].iter().all(|key| entry["context"][key] == context[key])
+        };
+        let contexts = document["contexts"].as_array().into_iter().flatten();
+        let own: Vec<Value> = contexts.filter(is_of_server).map(|entry| entry["name"].clone()).collect();
+        for list in ["clusters", "contexts"] {
+            if let Some(entries) = document[list].as_array_mut() {
+                entries.retain(|entry| !own.contains(&entry["name"]));
+            }
+        }
+
         let has_choice = members.iter().any(|member| self.server.strip_prefix("https://") != Some(&member.api));
         for member in members.iter().filter(|member| has_choice && !member.witness) {
             let (name, server) = (format!("{}-{}", self.context, member.name), format!("https://{}", member.api));
-            upsert(&mut document, "clusters", Access { context: &name, server: &server, ..*self }.cluster())?;
-            upsert(
-                &mut document,
-                "contexts",
-                json!({"name": name, "context": {"cluster": name, "user": self.context}}),
-            )?;
+            let has = |list: &str| document[list].as_array().into_iter().flatten().any(|entry| entry["name"] == name);
+            if has("clusters") || has("contexts") {
+                continue;
+            }
+            upsert(document, "clusters", Access { context: &name, server: &server, ..*self }.cluster())?;
+            upsert(document, "contexts", json!({"name": name, "context": {"cluster": name, "user": self.context}}))?;
         }
-        Ok(document)
+        Ok(())
     }
 }
 
@@ -86,11 +106,20 @@ pub fn default_path() -> Result<PathBuf> {
 
 /// Adds the context to the file at `path` and makes it current. Returns the context that was current before.
 pub fn merge(path: &Path, access: &Access<'_>) -> Result<Option<String>> {
+    merge_with_servers(path, access, &[])
+}
+
+/// Internal. [`merge`], with the contexts of [`Access::document_with_servers`]. Those of former servers are removed.
+#[doc(hidden)]
+pub fn merge_with_servers(path: &Path, access: &Access<'_>, members: &[MemberConfig]) -> Result<Option<String>> {
     let file = KubeconfigFile::of(path, sudo_user())?;
     let mut document = file.read()?.unwrap_or_else(|| json!({"apiVersion": "v1", "kind": "Config", "preferences": {}}));
     upsert(&mut document, "clusters", access.cluster())?;
     upsert(&mut document, "users", access.user())?;
     upsert(&mut document, "contexts", access.entry())?;
+    if !members.is_empty() {
+        access.replace_servers(&mut document, members)?;
+    }
     let before = document["current-context"].as_str().filter(|name| !name.is_empty()).map(str::to_owned);
     document["current-context"] = json!(access.context);
     file.write(&document)?;
@@ -276,6 +305,28 @@ mod tests {
         assert_eq!(merge(&path, &access(&leaf, "pintle-test")).expect("again"), None);
         remove(&path, "pintle-test", before.as_deref()).expect("remove");
         assert_eq!(read(), original);
+    }
+
+    #[test]
+    fn merged_contexts_follow_the_servers_and_spare_other_clusters() {
+        let directory = tempfile::tempdir().expect("tempdir");
+        let path = directory.path().join("config");
+        let leaf = Leaf { certificate: "C".into(), key: "K".into() };
+        let merged = |names: &[&str]| {
+            let member =
+                |name: &&str| MemberConfig { name: (*name).into(), api: format!("{name}:6443"), ..Default::default() };
+            let members: Vec<_> = names.iter().map(member).collect();
+            merge_with_servers(&path, &access(&leaf, "pintle"), &members).expect("merge");
+
+            let document = KubeconfigFile::of(&path, None).and_then(|file| file.read()).expect("read").expect("a file");
+            let describe = |entry: &Value| format!("{}={}", entry["name"], entry["context"]["user"]).replace('"', "");
+            assert_eq!(document["clusters"].as_array().map(Vec::len), document["contexts"].as_array().map(Vec::len));
+            document["contexts"].as_array().into_iter().flatten().map(describe).collect::<Vec<_>>().join(" ")
+        };
+
+        merge(&path, &access(&leaf, "pintle-dev")).expect("a local cluster");
+        assert_eq!(merged(&["a", "b"]), "pintle-dev=pintle-dev pintle=pintle pintle-a=pintle pintle-b=pintle");
+        assert_eq!(merged(&["b", "dev"]), "pintle-dev=pintle-dev pintle=pintle pintle-b=pintle");
     }
 
     #[test]
