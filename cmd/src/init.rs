@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use pintle_base::durable;
+use pintle_cluster::membership::record;
 use pintle_common::config::MemberConfig;
 use pintle_common::exit::{self, Exit};
 pub(crate) use pintle_common::kubeconfig_file::ADMIN_KUBECONFIG;
@@ -136,7 +137,8 @@ pub(crate) fn write_kubeconfig(path: &Path, config: &ServerConfig, authority: &A
         authority.issue(&Subject { common_name: ADMINISTRATOR, organizations: &["system:masters"], names: &[] })?;
     let server = format!("https://{}", config.public_api()?);
     let access = Access { context: "pintle", server: &server, authority: &authority.certificate, leaf: &leaf };
-    let document = access.document_with_servers(&config.members)?;
+    let members = record::current_members(&config.pki_dir, &config.name, &config.members);
+    let document = access.document_with_servers(&members)?;
     pki::write_private(path, &serde_saphyr::to_string(&document).context("write the kubeconfig as YAML")?)
 }
 

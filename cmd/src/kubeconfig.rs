@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use pintle_common::kubeconfig_file::{Access, default_path, merge};
+use pintle_cluster::membership::record;
+use pintle_common::kubeconfig_file::{Access, default_path, merge_with_servers};
 use pintle_common::pki::{Authority, Subject};
 use pintle_local::state::Layout;
 
@@ -35,7 +36,8 @@ pub fn run(args: KubeconfigArgs) -> Result<()> {
         Some(installed) => {
             let config = installed.require_server()?;
             let address = config.public_api()?;
-            (config.pki_dir.clone(), "pintle".to_owned(), address, config.members, None)
+            let members = record::current_members(&config.pki_dir, &config.name, &config.members);
+            (config.pki_dir.clone(), "pintle".to_owned(), address, members, None)
         }
         None => {
             let state = layout.existing()?;
@@ -66,7 +68,7 @@ pub fn run(args: KubeconfigArgs) -> Result<()> {
         state.kubeconfig = Some(path.clone());
         layout.save(state)?;
     }
-    if let (Some(previous), Some(state)) = (merge(&path, &access)?, &mut local) {
+    if let (Some(previous), Some(state)) = (merge_with_servers(&path, &access, &members)?, &mut local) {
         state.previous_context = Some(previous);
         layout.save(state)?;
     }

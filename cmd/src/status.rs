@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 use pintle_base::clock;
 use pintle_cluster::health::{self, CheckedStatus};
+use pintle_cluster::history;
 use pintle_common::admin_api;
 use pintle_common::exit::{self, Exit};
 use pintle_common::output::{Format, plain};
@@ -64,7 +65,15 @@ pub async fn run(mut args: StatusArgs) -> Result<()> {
         return of(&AccessArgs::file(layout.kubeconfig())).await;
     }
     let status = control::read(&layout, &state).await?;
-    let up: Vec<_> = status.servers.iter().filter(|server| server.role != "down").collect();
+
+    // The servers are asked directly, because the API may be unavailable without a leader.
+    let https = control::admin(&layout)?;
+    let running = status.servers.iter().filter(|server| server.role != "down");
+    let addresses: Vec<_> = running.clone().map(|server| (server.name.clone(), server.client.to_string())).collect();
+    let leader = running.clone().find(|server| server.role == "leader");
+    let foreign = history::foreign(&https, &addresses, leader.map_or("", |server| &server.name)).await;
+
+    let up: Vec<_> = running.filter(|server| !foreign.contains_key(&server.name)).collect();
     let leader = up.iter().find(|server| server.role == "leader");
     let ready = status.agents.iter().filter(|agent| agent.ready).count();
     println!(
@@ -84,8 +93,6 @@ pub async fn run(mut args: StatusArgs) -> Result<()> {
         return Err(exit::with(Exit::Unhealthy, "the cluster is not healthy".to_owned()));
     }
 
-    // The servers are asked directly, because the API may be unavailable without a leader.
-    let https = control::admin(&layout)?;
     let voters = status.servers.iter().map(|server| (server.name.clone(), server.client.to_string())).collect();
     let (details, mut findings) = tokio::join!(details(&layout, status.api), health::check(&https, voters));
     if leader.is_some()
@@ -93,13 +100,18 @@ pub async fn run(mut args: StatusArgs) -> Result<()> {
     {
         findings.problems.extend(broken_paths::fetch(&access).await);
     }
+    // The balancer may have led to a server of another history.
+    let details = details.filter(|details| !foreign.contains_key(&details.cluster.server));
+    let mut unreported = foreign;
     if let Some(details) = details {
+        unreported.retain(|name, _| !details.foreign.contains_key(name));
         report::print_details(&details);
         for problem in report::all_problems(&details) {
             println!("  {problem}");
             healthy = false;
         }
     }
+    findings.problems.extend(report::foreign_problems(&unreported));
     if !status.balancer_runs {
         println!("  the balancer at {} does not run: {}", status.api, state.command("cluster start balancer"));
     }
@@ -145,13 +157,14 @@ fn by_kubeconfig(mut checked: CheckedStatus, output: Format) -> Result<()> {
     let status = &checked.cluster;
     let voters = || status.members.iter().filter(|member| member.voter);
     let down = voters().filter(|member| member.revision.is_none());
+    let up = voters().count() - down.clone().count();
     let mut problems: Vec<String> = down
+        .filter(|it| !checked.foreign.contains_key(&it.member.name))
         .map(|it| format!("server {} does not respond: run `pintle status` there", plain(&it.member.name)))
         .collect();
     let leader = voters().find(|member| member.leader);
     let leads = leader
         .map_or("no leader".to_owned(), |it| format!("{} leads since term {}", plain(&it.member.name), status.term));
-    let up = voters().count() - problems.len();
     if leader.is_none() {
         problems.push(report::no_leader(up, voters().count()));
     }
@@ -162,6 +175,7 @@ fn by_kubeconfig(mut checked: CheckedStatus, output: Format) -> Result<()> {
     let healthy = findings.problems.is_empty();
     let document = serde_json::json!({
         "healthy": healthy, "problems": findings.problems, "warnings": findings.warnings, "cluster": status,
+        "history": checked.history.as_ref().map(report::history_document), "foreign": checked.foreign,
     });
     output.print(&document, || {
         println!("{up}/{} servers up, {leads}.", voters().count());

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use http::Method;
+use pintle_cluster::health::CheckedStatus;
 use pintle_common::admin_api::{self, ClusterStatus};
 use pintle_common::admin_client::segment;
 use pintle_common::exit::{self, Exit};
@@ -40,11 +41,16 @@ pub(crate) enum MemberCommand {
 pub(crate) async fn run(command: MemberCommand) -> Result<()> {
     match command {
         MemberCommand::List { output, access } => {
-            let status: ClusterStatus = Admin::open(&access).await?.get("").await?;
-            output.print(&status, || {
-                report::print_members(&status);
-                report::problems(&status)
+            let checked: CheckedStatus = Admin::open(&access).await?.get("").await?;
+            let status = &checked.cluster;
+            let mut document = serde_json::to_value(status)?;
+            document["foreign"] = json!(checked.foreign);
+
+            output.print(&document, || {
+                report::print_members(&checked);
+                report::foreign_problems(&checked.foreign)
                     .into_iter()
+                    .chain(report::problems(status))
                     .chain(status.quorum_advice())
                     .for_each(|text| eprintln!("warning: {text}"));
             })?;

@@ -1,23 +1,31 @@
 //! Presents a [`ClusterStatus`] to an operator: the member table and the problems that need attention.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 use pintle_cluster::health::{CheckedStatus, Findings};
+use pintle_cluster::view::History;
 use pintle_common::admin_api::{ClusterStatus, MemberStatus};
 use pintle_common::output::plain;
+use serde_json::{Value, json};
 
 use super::{ago, print_table};
 
 const CA_NOTICE: SignedDuration = SignedDuration::from_hours(180 * 24);
 
-pub(crate) fn print_members(cluster: &ClusterStatus) {
+pub(crate) fn print_members(checked: &CheckedStatus) {
+    let cluster = &checked.cluster;
+    let state = |status: &MemberStatus| match status.revision {
+        Some(_) => "up",
+        None if checked.foreign.contains_key(&status.member.name) => "foreign",
+        None => "down",
+    };
     let or_dash = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
     let row = |status: &MemberStatus| {
         [
             status.member.name.clone(),
             role(status).to_owned(),
-            status.revision.map_or("down", |_| "up").to_owned(),
+            state(status).to_owned(),
             or_dash(&status.version),
             or_dash(&status.member.api),
             status.member.peer.clone(),
@@ -31,9 +39,15 @@ pub(crate) fn print_members(cluster: &ClusterStatus) {
 pub(crate) fn print_details(checked: &CheckedStatus) {
     let cluster = &checked.cluster;
     println!();
-    print_members(cluster);
+    print_members(checked);
     if let Some(end) = cluster.ca_expires {
         println!("\nThe CA certificate expires on {}.", end.strftime("%Y-%m-%d"));
+    }
+    if let Some(history) = &checked.history {
+        println!("{}", history_line(history));
+    }
+    for name in checked.unrecorded.iter().map(|name| plain(name)) {
+        println!("{name} cannot write to its pki-dir, so it would not notice a lost data directory; see its log.");
     }
     let disabled = disabled_anywhere(checked);
     if !disabled.is_empty() {
@@ -45,6 +59,41 @@ pub(crate) fn print_details(checked: &CheckedStatus) {
     if cluster.is_upgrade_unconfirmed {
         println!("The last upgrade can still be undone. When all servers run it: pintle upgrade confirm");
     }
+}
+
+fn history_line(history: &History) -> String {
+    let id = history.id;
+    let Some(branch) = &history.branch else { return format!("History {id:016x}.") };
+
+    let kind = if branch.is_rehearsal { "a rehearsal, restored" } else { "restored" };
+    let parent = if branch.parent == 0 { String::new() } else { format!(" from history {:016x}", branch.parent) };
+    let moment = branch.time.map(|time| format!(" ({time:.0})")).unwrap_or_default();
+    format!("History {id:016x}: {kind} on {:.0}{parent} to revision {}{moment}.", branch.restored_at, branch.revision)
+}
+
+/// The history for `-o json`. Its ids are text, because many programs read JSON numbers as floats.
+pub(crate) fn history_document(history: &History) -> Value {
+    let mut document = json!({ "id": format!("{:016x}", history.id) });
+    if let Some(branch) = &history.branch {
+        document["branch"] = json!({
+            "parent": format!("{:016x}", branch.parent),
+            "revision": branch.revision,
+            "time": branch.time,
+            "restoredAt": branch.restored_at,
+            "isRehearsal": branch.is_rehearsal,
+        });
+    }
+    document
+}
+
+/// One problem for each member at whose address a server of another history runs.
+pub(crate) fn foreign_problems(foreign: &BTreeMap<String, String>) -> Vec<String> {
+    let problem = |(name, what): (&String, &String)| {
+        plain(&format!(
+            "{name} serves {what}: stop the servers of the history that you do not want, and join them to the other"
+        ))
+    };
+    foreign.iter().map(problem).collect()
 }
 
 /// Lists the problems other than servers that are down, each with the next step.
@@ -82,7 +131,8 @@ fn disabled_anywhere(checked: &CheckedStatus) -> Vec<String> {
 
 /// Adds to [`problems`] each server that runs something which another has turned off: a failover would start or stop it.
 pub(crate) fn all_problems(checked: &CheckedStatus) -> Vec<String> {
-    let mut problems = problems(&checked.cluster);
+    let mut problems = foreign_problems(&checked.foreign);
+    problems.extend(self::problems(&checked.cluster));
     for (server, disabled) in &checked.disabled {
         let mut running = disabled_anywhere(checked);
         running.retain(|name| !disabled.contains(name));
