@@ -6,6 +6,8 @@ use anyhow::Result;
 use pintle_base::clock;
 use pintle_base::task::Group;
 use pintle_cluster::health::{self, CheckedStatus, Findings};
+use pintle_cluster::history;
+use pintle_cluster::membership::record;
 use pintle_common::admin_client::administrator;
 use pintle_common::config::MemberConfig;
 use pintle_common::exit::{self, Exit};
@@ -80,18 +82,29 @@ async fn cluster(
     // The configuration lacks the members that have joined or left since it was written.
     let client = Client::administrator(&authority, &servers, group)?;
     *details = clock::timeout(MEMBER_TIMEOUT, client.cluster()).await.ok().and_then(Result::ok);
-    let members: Vec<&MemberConfig> = match details {
+    let recorded = record::current_members(&config.pki_dir, &config.name, &config.members);
+    let members: Vec<&MemberConfig> = match &*details {
         Some(details) => details.cluster.members.iter().filter(|it| it.voter).map(|it| &it.member).collect(),
-        None => config.members.iter().collect(),
+        None => recorded.iter().collect(),
     };
     let requests = members.iter().map(|member| clock::timeout(MEMBER_TIMEOUT, https.member_status_at(&member.client)));
     // The servers are asked directly, because the API may be unavailable without a leader.
-    let voters = members.iter().map(|member| (member.name.clone(), member.client.clone())).collect();
-    let (responses, found) = tokio::join!(futures::future::join_all(requests), health::check(&https, voters));
+    let voters: Vec<_> = members.iter().map(|member| (member.name.clone(), member.client.clone())).collect();
+    let find_foreign = async {
+        match &*details {
+            Some(details) => details.foreign.clone(),
+            None => history::foreign(&https, &voters, &config.name).await,
+        }
+    };
+    let (responses, found, foreign) =
+        tokio::join!(futures::future::join_all(requests), health::check(&https, voters.clone()), find_foreign);
     *findings = found;
+    if details.is_none() {
+        problems.extend(report::foreign_problems(&foreign));
+    }
 
     let (mut reachable, mut leader) = (Vec::new(), None);
-    for (member, response) in members.iter().zip(responses) {
+    for (member, response) in members.iter().zip(responses).filter(|(member, _)| !foreign.contains_key(&member.name)) {
         let Ok(Ok(status)) = response else {
             let next =
                 if member.name == config.name { "journalctl -u pintle-server" } else { "run `pintle status` there" };
@@ -107,7 +120,7 @@ async fn cluster(
     let no_leader = report::no_leader(reachable.len(), members.len());
     reachable.retain(|api| !api.is_empty());
     let Some(leader) = leader else {
-        if details.is_none() {
+        if details.is_none() && !record::path(&config.pki_dir, &config.name).exists() {
             problems.push("the servers are counted from server.yaml, which lacks any that joined later".to_owned());
         }
         problems.push(no_leader);
@@ -142,6 +155,14 @@ async fn node(config: &AgentConfig, group: &Group, problems: &mut Vec<String>) -
         return Ok(format!("Node {name} has not joined the cluster at {servers}."));
     };
     let client = Client::node(&identity, &config.servers, group)?;
+    if let Some(known) = pintle_node::saved_history(&config.data_dir)
+        && let Ok(Some(offered)) = client.object(pintle_node::history::PATH).await
+        && let Ok(offered) = serde_json::from_value::<pintle_node::history::History>(offered)
+        && let Some(refusal) = offered.refusal(&known, &config.data_dir)
+    {
+        problems.push(format!("the agent does not use the server that has responded: {refusal}"));
+        return Ok(format!("Node {name} cannot read its state. API at {servers}."));
+    }
     let (state, problem) = match client.object(&format!("/api/v1/nodes/{name}")).await {
         Ok(Some(node)) => match NodeReady::of(&node).problem {
             None => {

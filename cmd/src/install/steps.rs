@@ -318,7 +318,7 @@ impl Installer {
         let (deadline, name) = (clock::now() + self.timeout, unit.name());
         let failure = loop {
             let Err(missing) = is_ready().await else { return Ok(()) };
-            if unit.state()?.restarts >= restarts + CRASH_LOOP {
+            if unit.state()?.restarts >= restarts + CRASH_LOOP || unit.has_failed() {
                 let cause = unit.last_error().unwrap_or_else(|| format!("see `journalctl -u {name}`"));
                 break format!("{name} keeps exiting: {cause}; fix that, then run this command again");
             }

@@ -60,6 +60,11 @@ impl Unit {
         host::run("systemctl", &["disable", "--now", self.name()]).map(drop)
     }
 
+    /// Whether the unit has ended with an error, and is not restarted.
+    pub(super) fn has_failed(self) -> bool {
+        host::run("systemctl", &["is-failed", "--quiet", self.name()]).is_ok()
+    }
+
     /// The error with which the unit's process last exited, from the journal.
     pub(super) fn last_error(self) -> Option<String> {
         let journal = host::run("journalctl", &["--unit", self.name(), "--lines=100", "--output=cat"]).ok()?;
