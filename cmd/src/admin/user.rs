@@ -7,9 +7,12 @@ use anyhow::{Context, Result};
 use http::Method;
 use pintle_common::admin_api::{self, Credentials, Lifetime, NewUser, UserEntry};
 use pintle_common::admin_client::segment;
+use pintle_common::exit::{self, Exit};
 use pintle_common::kubeconfig_file::Access;
+use pintle_common::output::plain;
 use pintle_common::pki::{Authority, Leaf};
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::{Admin, duration, print_table};
 use crate::access::AccessArgs;
@@ -42,9 +45,22 @@ pub(crate) enum UserCommand {
     Revoke {
         /// The user, as `kubectl auth whoami` shows it; pintle-admin for admin.kubeconfig
         name: String,
+        /// Succeed although no binding names the user and one names a similar user
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         access: AccessArgs,
     },
+}
+
+/// A server's response to a revocation, which has taken effect in any case. Earlier releases send `null`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Revocation {
+    /// No binding names the user. It may still have certificates, with the permissions of a group.
+    pub(crate) is_unknown: bool,
+    /// The users that the caller may have meant.
+    pub(crate) similar: Vec<String>,
 }
 
 #[derive(clap::Args)]
@@ -80,14 +96,38 @@ pub(crate) async fn run(command: UserCommand) -> Result<()> {
             };
             print_table(["NAME", "ROLES", "REVOKED UP TO"], users.into_iter().map(row));
         }
-        UserCommand::Revoke { name, access } => {
+        UserCommand::Revoke { name, force, access } => {
             let path = format!("{}/{}", admin_api::USERS, segment(&name));
-            Admin::open(&access).await?.send::<Value>(Method::DELETE, &path, &json!({})).await?;
+            let admin = Admin::open(&access).await?;
+            let revocation: Option<Revocation> = admin.send(Method::DELETE, &path, &json!({})).await?;
+            if !force {
+                report_unknown(&name, &revocation.unwrap_or_default())?;
+            }
             println!("All certificates issued to {name} so far are refused.");
             if name == init::ADMINISTRATOR {
                 println!("For a new {ADMIN_KUBECONFIG}, run on each server: pintle renew --for 0");
             }
         }
+    }
+    Ok(())
+}
+
+/// Fails if the operator has probably meant another user, who then still has access.
+fn report_unknown(name: &str, revocation: &Revocation) -> Result<()> {
+    if !revocation.similar.is_empty() {
+        let text = format!(
+            "no user or binding {name:?} is known; did you mean {}, whose access is unchanged? Any certificates of \
+             {name:?} are revoked; if that is what you want, --force accepts the name",
+            plain(&revocation.similar.join(" or "))
+        );
+        return Err(exit::with(Exit::NotFound, text));
+    }
+
+    if revocation.is_unknown {
+        eprintln!(
+            "warning: no user or binding {name:?} is known, which is expected only for a certificate that has its \
+             permissions from a group; check the name with `pintle user list`"
+        );
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Issues and revokes users' client certificates, and lets nodes renew expired ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use http::Method;
@@ -18,10 +18,13 @@ use pintle_common::pki::{Leaf, Subject};
 use serde_json::{Value, json};
 
 use super::Routes;
+use crate::admin::user::Revocation;
+use crate::init::ADMINISTRATOR;
 
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 /// On the bindings that `user add` has created.
 const LABEL: &str = "pintle.io/user-binding";
+const SIMILAR_USERS_SHOWN: usize = 3;
 const MAX_LIFETIME: Duration = Duration::from_secs(10 * 365 * 86_400);
 const MAX_RENEWAL_WINDOW: Duration = Duration::from_secs(30 * 86_400);
 
@@ -72,22 +75,27 @@ impl Routes {
         Ok(Credentials { ca: authority.certificate.clone(), certificate, key })
     }
 
-    pub(super) async fn revoke_user(&self, name: &str) -> Result<(), Status> {
+    /// Revokes any name, because servers keep no list of the certificates that were issued. The result says whether the
+    /// name looks like a mistake.
+    pub(super) async fn revoke_user(&self, name: &str) -> Result<Revocation, Status> {
         check_name(name)?;
-        upgrade::plan::require_confirmed(&*self.parts().shared.current().await.map_err(no_quorum)?, "revoking a user")?;
+        let before = self.parts().shared.current().await.map_err(no_quorum)?;
+        upgrade::plan::require_confirmed(&before, "revoking a user")?;
         self.parts()
             .shared
             .put(&format!("{REVOKED}{name}"), clock::unix_millis().to_string())
             .await
             .map_err(no_quorum)?;
         tracing::info!(user = name, "revoked a user's certificates");
+        let bound = self.bound_users().await;
+
         // As the server: callers may have revoked themselves.
         for binding in self.bindings().await?.iter().filter(|binding| binding["subjects"][0]["name"] == name) {
             let (namespace, name) = (binding["metadata"]["namespace"].as_str(), binding["metadata"]["name"].as_str());
             let path = format!("{}/{}", bindings_path(namespace), segment(name.unwrap_or_default()));
             self.coordinator.call(&UserInfo::internal(), Method::DELETE, &path, &Value::Null).await?;
         }
-        Ok(())
+        Ok(assess(name, &bound?, before.policy.revoked.contains_key(name)))
     }
 
     pub(super) async fn list_users(&self) -> Result<Vec<UserEntry>, Status> {
@@ -114,6 +122,20 @@ impl Routes {
         Ok(timestamp(until))
     }
 
+    /// The administrator, and the users that any binding names, whoever has created it.
+    async fn bound_users(&self) -> Result<BTreeSet<String>, Status> {
+        let users_of = |binding: &Value| -> Vec<String> {
+            let users = binding["subjects"].as_array().into_iter().flatten().filter(|it| it["kind"] == "User");
+            users.filter_map(|user| Some(user["name"].as_str()?.to_owned())).collect()
+        };
+
+        let mut users = BTreeSet::from([ADMINISTRATOR.to_owned()]);
+        for resource in ["clusterrolebindings", "rolebindings"] {
+            users.extend(self.coordinator.list(&format!("{RBAC}/{resource}"), "", users_of).await?.concat());
+        }
+        Ok(users)
+    }
+
     async fn bindings(&self) -> Result<Vec<Value>, Status> {
         let mut all = Vec::new();
         for resource in ["clusterrolebindings", "rolebindings"] {
@@ -123,6 +145,28 @@ impl Routes {
         }
         Ok(all)
     }
+}
+
+/// Compares a revoked name with the `bound` users.
+fn assess(name: &str, bound: &BTreeSet<String>, was_revoked: bool) -> Revocation {
+    if bound.contains(name) {
+        return Revocation::default();
+    }
+
+    // The first revocation has deleted the user's bindings, so a second one must not mistake ann1 for ann2.
+    let is_similar = |user: &&String| {
+        let (user, name) = (user.to_lowercase(), name.to_lowercase());
+        user == name || (!was_revoked && is_near(&user, &name))
+    };
+    let revocable = bound.iter().filter(|user| check_name(user).is_ok());
+    let similar: Vec<String> = revocable.filter(is_similar).take(SIMILAR_USERS_SHOWN).cloned().collect();
+    Revocation { is_unknown: !was_revoked || !similar.is_empty(), similar }
+}
+
+/// Whether `name` is `user` with a typing error, or without its prefix or domain.
+fn is_near(user: &str, name: &str) -> bool {
+    let errors = if name.chars().count() < 6 { 1 } else { 2 };
+    strsim::damerau_levenshtein(user, name) <= errors || user.split(['@', ':', '#']).any(|part| part == name)
 }
 
 fn bindings_path(namespace: Option<&str>) -> String {
@@ -143,4 +187,33 @@ fn check_name(name: &str) -> Result<(), Status> {
     Err(Status::bad_request(format!(
         "user {name:?}: a name has 1 to 128 bytes, no / or %, and does not begin with system:"
     )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[track_caller]
+    fn check(name: &str, was_revoked: bool, is_unknown: bool, similar: &[&str]) {
+        let bound = ["ann", "bob1", "oidc:carol@example.com", "system:kube-proxy"].map(str::to_owned).into();
+        let revocation = assess(name, &bound, was_revoked);
+        assert_eq!(revocation.is_unknown, is_unknown);
+        assert_eq!(revocation.similar, similar);
+    }
+
+    #[test]
+    fn unknown_user_is_reported_with_similar_names() {
+        check("ann", false, false, &[]);
+        check("Ann", false, true, &["ann"]);
+        check("nan", false, true, &["ann"]);
+        check("carol", false, true, &["oidc:carol@example.com"]);
+        check("kube-proxy", false, true, &[]);
+        check("dave", false, true, &[]);
+    }
+
+    #[test]
+    fn repeated_revocation_succeeds_unless_only_the_case_differs() {
+        check("bob2", true, false, &[]);
+        check("Ann", true, true, &["ann"]);
+    }
 }
