@@ -34,7 +34,18 @@ fn users_get_their_role_and_lose_everything_when_revoked() {
     }
     contains(&servers.at('a', "user list").ok(), "view in shop");
 
-    servers.at('a', "user revoke ann").ok();
+    refused(servers.at('a', "user revoke Ann"), 3, "did you mean ann, whose access is unchanged?");
+    refused(servers.at('a', "user revoke Ann"), 3, "did you mean ann");
+    servers.at('a', "user revoke Ann --force").ok();
+    servers.kubectl_as("ann", "get pods").ok();
+    let unbound = servers.at('a', "user revoke group-member");
+    assert!(unbound.code == 0 && unbound.stderr.contains("no user or binding"), "{unbound:?}");
+    contains(&servers.at('a', "user list").ok(), "group-member");
+
+    for _ in 0..2 {
+        let revoked = servers.at('a', "user revoke ann");
+        assert!(revoked.code == 0 && revoked.stderr.is_empty(), "{revoked:?}");
+    }
     let is_refused =
         |kubeconfig: &str| servers.kubectl_as(kubeconfig, "get --raw /version").stderr.contains("logged in");
     servers.until("b refuses ann", || is_refused("ann"));
@@ -51,6 +62,7 @@ fn users_get_their_role_and_lose_everything_when_revoked() {
     servers.stop("a");
     servers.start("a");
     assert!(is_refused("leaked"), "also after a restart");
+    contains(&servers.kubectl('a', "config get-contexts -o name").ok(), "pintle-b");
 
     servers.at('a', "support-bundle support.tar.gz").ok();
     let all = servers.shell("tar -xzOf support.tar.gz").ok();
@@ -63,7 +75,8 @@ fn emptied_server_never_accepts_a_revoked_certificate() {
     servers.shell("cp c/admin.kubeconfig leaked").ok();
     servers.at('c', "user revoke pintle-admin").ok();
     servers.kill("abc");
-    servers.shell("rm -r c/data c.log").ok();
+    // Without the record of its membership, it opens its ports before it has found the others.
+    servers.shell("rm -rf c/data c.log c/pki/member-c.json").ok();
 
     servers.spawn('c');
     servers.until("c waits for the others", || servers.read("c.log").contains("waiting for a quorum"));

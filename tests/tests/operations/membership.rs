@@ -51,6 +51,40 @@ fn one_server_grows_to_three_and_a_dead_one_is_replaced() {
 }
 
 #[test]
+fn removal_right_after_a_crash_keeps_the_quorum() {
+    let servers = Servers::found("abc", "");
+    let mut leader = None;
+    servers.until("a server leads", || {
+        leader = servers.names('a', "leader").chars().next();
+        leader.is_some()
+    });
+    let leader = leader.expect("a leader");
+    let followers: Vec<char> = "abc".chars().filter(|name| *name != leader).collect();
+
+    servers.kill(&followers[0].to_string());
+    refused(servers.at(leader, &format!("member remove {}", followers[1])), 4, "would have no quorum");
+    servers.create(leader, "still-writes");
+    assert_eq!(servers.voters(leader), "abc");
+}
+
+#[test]
+fn removed_server_stops_without_its_peers_and_asks_not_to_be_restarted() {
+    let servers = Servers::found("abc", "");
+    servers.at('a', "member remove c").ok();
+    servers.exits('c');
+    servers.kill("ab");
+
+    let unit = std::fs::read_to_string(pintle_tests::root().join("tools/package/systemd/pintle-server.service"));
+    let unit = unit.expect("the unit");
+    let setting = |key: &str| unit.lines().find_map(|line| line.strip_prefix(key)).expect("it is set");
+    let (variable, value) = setting("Environment=").split_once('=').expect("a variable");
+    let code = setting("RestartPreventExitStatus=").parse().expect("a number");
+
+    let mut server = servers.command(&pintle_tests::pintle(), "server --config c/server.yaml");
+    refused(pintle_tests::ran(server.env(variable, value)), code, "was removed from its cluster");
+}
+
+#[test]
 fn a_bad_or_abandoned_join_leaves_the_quorum_alone() {
     let (servers, foreign) = (Servers::found("a", ""), Servers::found("a", ""));
     let line = servers.join_line('b', 'a');
