@@ -8,6 +8,7 @@ mod backups;
 mod clients;
 mod credentials;
 mod damage;
+mod histories;
 mod import;
 mod interrupted;
 mod life;
