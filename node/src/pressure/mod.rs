@@ -4,8 +4,10 @@
 //! removed; [`plan`] picks a pod by the usage from [`crate::usage`] and [`space`] → [`Evictions`] → its pod worker.
 //!
 //! Invariants: of the pods in the API, one is evicted at a time, and the next only after its resources are free, or a
-//! timeout; critical and static pods are never evicted.
+//! timeout; critical and static pods are never evicted. No pod or image is removed for space that [`deleted_volumes`]
+//! take.
 
+mod deleted_volumes;
 mod disks;
 mod images;
 mod plan;
@@ -33,6 +35,7 @@ use crate::runtime::{RuntimeError, label};
 use crate::usage::ContainerUsage;
 use crate::volumes::PodDirs;
 use crate::{blocking, limits, metrics};
+use deleted_volumes::Discarder;
 use disks::{Counted, Devices};
 use images::Images;
 use plan::Candidate;
@@ -50,6 +53,7 @@ struct EvictionManager {
     context: Arc<Context>,
     pods: SharedReflector<Pod>,
     settings: Settings,
+    deleted_volumes: Arc<Discarder>,
     images: Images,
     image_fs: Option<PathBuf>,
     image_gc_due: Instant,
@@ -90,10 +94,17 @@ struct Layers {
 
 /// Runs the eviction manager until dropped.
 pub async fn run(context: Arc<Context>, pods: SharedReflector<Pod>, settings: Settings) {
+    let discarder = Discarder::new(context.data_dir.clone(), settings.clone());
+    let evictions = evict_pods(Arc::clone(&context), pods, settings, Arc::clone(&discarder));
+    tokio::join!(evictions, discarder.run(&context));
+}
+
+async fn evict_pods(context: Arc<Context>, pods: SharedReflector<Pod>, settings: Settings, discarder: Arc<Discarder>) {
     let mut manager = EvictionManager {
         context,
         pods,
         settings,
+        deleted_volumes: discarder,
         images: Images::default(),
         image_fs: None,
         image_gc_due: clock::now(),
@@ -335,11 +346,22 @@ impl EvictionManager {
         found
     }
 
+    /// Leaves out the disks while deleted volumes are discarded to make room.
     async fn read_signals(&mut self) -> Observations {
         self.memory_for_pods = self.context.cgroups.memory_for_pods().await;
         let data_dir = self.context.data_dir.clone();
         let image_fs = self.image_fs.clone();
-        blocking::run(move || pressure_signals::read(&data_dir, image_fs.as_deref())).await
+        let deleted_volumes = Arc::clone(&self.deleted_volumes);
+        blocking::run(move || {
+            // Before and after, because the last volume may go, or the disk may fill, during the reading.
+            let was_freeing_space = deleted_volumes.is_freeing_space();
+            let mut observations = pressure_signals::read(&data_dir, image_fs.as_deref());
+            if was_freeing_space || deleted_volumes.is_freeing_space() {
+                observations.retain(|signal, _| signal.resource() != Resource::Disk);
+            }
+            observations
+        })
+        .await
     }
 
     /// Sets the Node's pressure conditions. They stay set for a while, so that pods do not return at once.

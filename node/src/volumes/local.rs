@@ -14,11 +14,23 @@ use crate::tree;
 const REMOVED: &str = ".removed-";
 /// Name prefix of clones that are being copied.
 const PARTIAL: &str = ".partial-";
+/// The directory of the deleted volumes that are kept for a restore. It has the prefix [`REMOVED`], so that an agent of
+/// an earlier release, which would never discard them, deletes it. No volume name has capital letters.
+pub(super) const KEPT: &str = ".removed-KEPT";
 const NAME_MOST: usize = 253;
 
 /// Returns the parent directory of all local volumes.
-fn base_dir(data_dir: &Path) -> PathBuf {
+pub(crate) fn base_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("local-volumes")
+}
+
+pub(super) fn kept_dir(data_dir: &Path) -> PathBuf {
+    base_dir(data_dir).join(KEPT)
+}
+
+/// Returns an unused path for a directory that [`sweep`] deletes.
+pub(super) fn new_removed_dir(data_dir: &Path) -> PathBuf {
+    base_dir(data_dir).join(format!("{REMOVED}{}", pintle_base::rng::u64()))
 }
 
 pub(super) fn volume_dir(data_dir: &Path, name: &str) -> io::Result<PathBuf> {
@@ -39,7 +51,7 @@ pub(crate) fn retire_partial(data_dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(base_dir(data_dir)).into_iter().flatten() {
         let entry = entry?;
         if entry.file_name().to_string_lossy().starts_with(PARTIAL) {
-            fs::rename(entry.path(), base_dir(data_dir).join(format!("{REMOVED}{}", pintle_base::rng::u64())))?;
+            fs::rename(entry.path(), new_removed_dir(data_dir))?;
         }
     }
     Ok(())
@@ -87,7 +99,8 @@ pub fn sweep(data_dir: &Path) -> io::Result<()> {
     let mut result = Ok(());
     for entry in entries {
         let entry = entry?;
-        if entry.file_name().to_string_lossy().starts_with(REMOVED) {
+        let name = entry.file_name();
+        if name.to_string_lossy().starts_with(REMOVED) && name != KEPT {
             result = result.and(tree::remove(&entry.path()));
         }
     }

@@ -3,13 +3,15 @@
 //!
 //! [`dirs`] has a pod's directories. [`payload`] computes the files of a projected volume, [`memory`] keeps secrets on
 //! a tmpfs, and [`atomic`] updates the files atomically. [`subpath`] opens subPaths safely. [`mounted`] mounts
-//! PersistentVolumes and NFS; [`local`] manages the directories of local volumes, which outlive their pods.
+//! PersistentVolumes and NFS; [`local`] manages the directories of local volumes, which outlive their pods, and
+//! [`deleted`] keeps them for a restore.
 //! [`layout`] gives volumes the kubelet's paths. [`mount_records`] knows which mounts are the agent's, and [`unmount`]
 //! removes them without affecting those of the machine.
 
 mod atomic;
 pub(crate) mod clones;
 mod copy;
+pub(crate) mod deleted;
 mod dirs;
 pub mod exclusive;
 #[cfg(test)]

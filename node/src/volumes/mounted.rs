@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use super::dirs::create_mount_point;
 use super::layout::{self, DEVICES, VOLUMES};
 use super::mount_table::MountTable;
-use super::{PodDirs, VolumeError, failed, host_path, is_mount_point, is_mounted, ownership, unmount, uses};
+use super::{PodDirs, VolumeError, failed, host_path, is_mount_point, is_mounted, local, ownership, unmount, uses};
 use crate::{limits, program};
 
 /// Mounts the PersistentVolume `volume` as the pod's volume `name`. Blocks.
@@ -73,6 +73,10 @@ pub(crate) fn mount_claimed(
     let mut warning = None;
     if !is_mounted(&target).map_err(failed(name, "inspect directory"))? {
         let path = fs::canonicalize(&path).map_err(failed(name, format!("resolve {}", path.display())))?;
+        if path.iter().any(|part| part == local::KEPT) {
+            let why = io::Error::new(io::ErrorKind::PermissionDenied, "only a restore can reach a deleted volume");
+            return Err(failed(name, format!("mount {}", path.display()))(why));
+        }
         create_mount_point(&target, path.is_dir()).map_err(failed(name, "create its mount point"))?;
         let lock = lock_of(&path);
         let _guard = lock.lock();
@@ -250,6 +254,21 @@ mod tests {
         let missing = data.path().join("missing").to_string_lossy().into_owned();
         assert!(why(json!({"local": {"path": missing}})).contains("is not a directory"));
         assert!(!data.path().join("missing").exists(), "lost data is not replaced by an empty directory");
+    }
+
+    #[test]
+    fn deleted_volume_cannot_be_mounted_through_a_new_pv() {
+        let data = tempfile::tempdir().expect("directory");
+        let dirs = PodDirs::new(data.path(), "u1").expect("plain");
+        let kept = local::kept_dir(data.path()).join("1_1_pvc-1");
+        let link = data.path().join("link");
+        fs::create_dir_all(&kept).expect("mkdir");
+        std::os::unix::fs::symlink(&kept, &link).expect("link");
+
+        for spec in [json!({"local": {"path": kept}}), json!({"hostPath": {"path": link}})] {
+            let error = claimed(&dirs, &Pod::default(), "data", &volume(spec)).expect_err("refused");
+            assert!(pintle_base::error::Chain(&error).to_string().contains("only a restore"), "{error}");
+        }
     }
 
     #[test]
