@@ -261,6 +261,10 @@ pub(crate) const CLONES: usize = 4;
 pub(crate) const CLONE_DEPTH: usize = 256;
 /// Time after which a clone that no server asks for is deleted.
 pub(crate) const CLONE_ABANDONED: Duration = Duration::from_secs(300);
+/// Interval at which the disk of deleted local volumes is checked. Pods fill only a small part of the margin in this time.
+pub(crate) const DELETED_VOLUMES_INTERVAL: Duration = Duration::from_secs(1);
+/// Bounds of the tenth of a disk that deleted local volumes leave free. It covers the reserve of a store on that disk.
+pub(crate) const DELETED_VOLUMES_MARGIN_BYTES: (u64, u64) = (1 << 30, 20 << 30);
 /// Interval for checking whether a CSI driver's volume limit is due for a refresh. The shortest period that the API
 /// accepts.
 pub const VOLUME_LIMIT_INTERVAL: Duration = Duration::from_secs(10);

@@ -28,7 +28,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::sockets;
 use crate::pods::Context;
 use crate::runtime::label;
-use crate::volumes::local;
+use crate::volumes::{deleted, local};
 
 pub type Reply = Response<Full<Bytes>>;
 
@@ -46,6 +46,7 @@ pub async fn serve(connection: impl AsyncRead + AsyncWrite + Unpin, pods: Shared
                     let data_dir = context.runtime.is_real().then(|| context.data_dir.clone());
                     volume(method, name.to_owned(), data_dir).await
                 }
+                None if path.starts_with(deleted::PATH) => deleted_volumes(method, request.uri(), &context).await,
                 None if path == "/kept/logs" && method == Method::GET => {
                     retained_logs(request.uri().query(), &context).await
                 }
@@ -186,6 +187,15 @@ fn remove_volume(data_dir: PathBuf, name: &str) -> io::Result<Value> {
 async fn clone_volume(name: String, source: String, context: &Context) -> Reply {
     let (clones, data_dir) = (context.clones.clone(), context.data_dir.clone());
     volume_response(move || Ok(json!({ "path": clones.poll(&data_dir, &name, &source)? }))).await
+}
+
+async fn deleted_volumes(method: &Method, uri: &http::Uri, context: &Context) -> Reply {
+    if !context.runtime.is_real() {
+        // A simulated node has no files to lose.
+        return json_response(StatusCode::OK, &json!({ "state": "present" }));
+    }
+    let (method, uri, data_dir) = (method.clone(), uri.clone(), context.data_dir.clone());
+    volume_response(move || deleted::respond(&method, uri.path(), uri.query().unwrap_or_default(), &data_dir)).await
 }
 
 async fn volume_response(work: impl FnOnce() -> io::Result<Value> + Send + 'static) -> Reply {
