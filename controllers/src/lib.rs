@@ -140,10 +140,10 @@ pub fn start(
     liveness: LivenessClock,
     group: &task::Group,
 ) -> KeyUpdates {
-    start_selected(clients, reflectors, gate, options, liveness, &Selection::default(), None, group)
+    start_selected(clients, reflectors, gate, options, liveness, &Selection::default(), None, Duration::ZERO, group)
 }
 
-/// Internal. As [`start`], for the controllers of `selection`.
+/// Internal. As [`start`], for the controllers of `selection`. Nodes keep deleted local volumes for `volume_retention`.
 #[doc(hidden)]
 pub fn start_selected(
     clients: Clients,
@@ -153,21 +153,22 @@ pub fn start_selected(
     liveness: LivenessClock,
     selection: &Selection,
     fencing: fencing::Setting,
+    volume_retention: Duration,
     group: &task::Group,
 ) -> KeyUpdates {
     let unscoped = Context::new(clients, reflectors.clone(), group.essential_child("controllers"));
     let recorder = unscoped.recorder("garbage-collector-controller");
     let lease = LeaderLease::new("kube-controller-manager", &options.server);
     let mut runtime = Runtime::new(unscoped, lease).only(selection.clone());
-    runtime.build(replicaset::controller);
-    runtime.build(replicationcontroller::controller);
-    runtime.build(deployment::Deployments::new);
-    runtime.build(job::Jobs::new);
+    runtime.build_pausable(replicaset::controller);
+    runtime.build_pausable(replicationcontroller::controller);
+    runtime.build_pausable(deployment::Deployments::new);
+    runtime.build_pausable(job::Jobs::new);
     runtime.build(job::Orphans::new).keyed_by(reflectors.of::<Pod>()).waits_for(dependencies::any("Job"));
-    runtime.build(cronjob::CronJobs::new).keyed_by(reflectors.of::<CronJob>());
+    runtime.build_pausable(cronjob::CronJobs::new).keyed_by(reflectors.of::<CronJob>());
     runtime.build(ttl_after_finished::EndedJobs::new).keyed_by(reflectors.of::<Job>());
-    runtime.build(statefulset::StatefulSets::new);
-    runtime.build(daemonset::DaemonSets::new);
+    runtime.build_pausable(statefulset::StatefulSets::new);
+    runtime.build_pausable(daemonset::DaemonSets::new);
     runtime.scope(|runtime, context| {
         let members = endpoints::Members::new(context);
         runtime.build(|context| endpoints::EndpointsOf::new(context, members.clone()));
@@ -175,7 +176,7 @@ pub fn start_selected(
         runtime.build(|context| endpointslice::EndpointSlices::new(context, members));
     });
     runtime.build(disruption::StaleTargets::new).keyed_by(reflectors.of::<Pod>());
-    runtime.build(podautoscaler::Autoscalers::new).keyed_by(reflectors.of::<HorizontalPodAutoscaler>());
+    runtime.build_pausable(podautoscaler::Autoscalers::new).keyed_by(reflectors.of::<HorizontalPodAutoscaler>());
     runtime.build(endpointslicemirroring::Mirrors::new);
     runtime
         .build(network_policies::NetworkPolicies::new)
@@ -218,7 +219,7 @@ pub fn start_selected(
     });
     runtime.build(|context| fencing::Fencing::new(context, fencing));
     runtime.build(node_ttl::NodeTtl::new).keyed_by(reflectors.of::<Node>());
-    runtime.build(serviceaccount::ServiceAccounts::new);
+    runtime.build_pausable(serviceaccount::ServiceAccounts::new);
     runtime.build(clusterroleaggregation::AggregatedRoles::new).keyed_by(reflectors.of::<ClusterRole>());
     runtime.build(servicecidrs::ServiceRanges::new).keyed_by(reflectors.of::<ServiceCIDR>());
     let certificate = options.authority.certificate.clone();
@@ -255,12 +256,14 @@ pub fn start_selected(
         .build(|context| cluster_dns::ClusterDns::new(context, options.cluster_dns.to_string()))
         .keyed_by(reflectors.of::<Service>());
     runtime.build(namespace::Namespaces::new).keyed_by(reflectors.of::<Namespace>());
+    runtime.build(namespace::restores::Restores::new);
     runtime.build(persistent_volumes::Claims::new).waits_for(dependencies::volume_of_claim(&reflectors));
     runtime.build(persistent_volumes::Volumes::new);
     runtime.build(persistent_volumes::local::Provisioner::new);
-    runtime.build(persistent_volumes::local::Remover::new);
-    runtime.build(persistent_volumes::ephemeral::EphemeralClaims::new).keyed_by(reflectors.of::<Pod>());
-    runtime.build(resource_claim::Templates::new).keyed_by(reflectors.of::<Pod>());
+    runtime.build(|context| persistent_volumes::local::Remover::new(context).with_retention(volume_retention));
+    runtime.build(persistent_volumes::deleted::Recoverer::new).keyed_by(reflectors.of::<Node>());
+    runtime.build_pausable(persistent_volumes::ephemeral::EphemeralClaims::new).keyed_by(reflectors.of::<Pod>());
+    runtime.build_pausable(resource_claim::Templates::new).keyed_by(reflectors.of::<Pod>());
     runtime.build(resource_claim::Reservations::new).waits_for(dependencies::user_of_claim);
     runtime.scope(|runtime, context| {
         let devices = Arc::new(device_taints::Caches::new(context));

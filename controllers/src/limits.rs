@@ -313,3 +313,12 @@ pub(crate) const FENCING_RETRY: Duration = Duration::from_secs(2);
 pub(crate) const FENCING_GRACE: Duration = Duration::from_secs(5);
 /// Concurrent deletions of a fenced node's pods. One at a time, the last pod of a full node would wait for seconds.
 pub(crate) const FENCING_DELETIONS: usize = 16;
+
+/// The longest pause of a namespace's controllers that counts. A restore asks for an hour; the rest is for clock skew.
+pub(crate) const LONGEST_PAUSE: Duration = Duration::from_secs(2 * 3600);
+/// How often a key in a paused namespace is checked again, since no event marks the expiry of a pause.
+pub(crate) const PAUSE_POLL: Duration = Duration::from_secs(30);
+/// How often an unfinished restore of a namespace is reported as an Event.
+pub(crate) const RESTORE_REMINDER: Duration = Duration::from_secs(300);
+/// How soon an agent that did not respond is asked again for its deleted volumes. Pods may be waiting for them.
+pub(crate) const DELETED_VOLUMES_RETRY: Duration = Duration::from_secs(5);

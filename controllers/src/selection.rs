@@ -71,7 +71,8 @@ static CONTROLLERS: &[Row] = &[
     row("fencing-controller", "", &["fencing-controller"]),
     row("gateway-controller", "", &["gateways"]),
     row("ingress-controller", "", &["ingress-entrance", "ingress-doors", "ingress-addresses", "ingress-status", "ingress-reports"]),
-    row("local-volume-controller", "", &["local-volume-provisioner", "local-volume-remover"]),
+    row("local-volume-controller", "", &["local-volume-provisioner", "local-volume-remover", "local-volume-recoverer"]),
+    row("namespace-restore-controller", "", &["namespace-restore"]),
     row("network-policy-controller", "", &["network-policy"]),
     // Part of the API server.
     row(BOOTSTRAP_SIGNER, "bootstrapsigner", &[]),

@@ -9,6 +9,7 @@
 
 pub mod conditions;
 mod content;
+pub(crate) mod restores;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -22,7 +22,7 @@ use pintle_rules::claims::{self, class_of_claim};
 use serde_json::{Value, json};
 
 use super::plan::{self, PendingEvent, VolumeStep, unfilled};
-use super::{open, patch, patch_status, preconditions, read_claim, record};
+use super::{deleted, open, patch, patch_status, preconditions, read_claim, record};
 use crate::limits;
 use crate::node_lifecycle::plan::is_ready;
 use crate::runtime::{
@@ -342,13 +342,24 @@ async fn grow(claim: &PersistentVolumeClaim, lead: &Lead) -> Result<(), Reconcil
 pub struct Remover {
     claims: SharedReflector<PersistentVolumeClaim>,
     volumes: SharedReflector<PersistentVolume>,
+    /// How long agents keep the directories for a restore.
+    retention: Duration,
     recorder: Recorder,
 }
 
 impl Remover {
     pub fn new(context: &Context) -> Self {
         let reflectors = &context.reflectors;
-        Self { claims: reflectors.of(), volumes: reflectors.of(), recorder: context.recorder(PROVISIONER) }
+        Self {
+            claims: reflectors.of(),
+            volumes: reflectors.of(),
+            retention: Duration::ZERO,
+            recorder: context.recorder(PROVISIONER),
+        }
+    }
+
+    pub(crate) fn with_retention(self, retention: Duration) -> Self {
+        Self { retention, ..self }
     }
 
     /// A PVC that is bound to the PV `name`, whatever the PV's `claimRef` says.
@@ -366,7 +377,14 @@ impl Remover {
             return Ok(());
         }
 
-        call_agent(lead, node, name, DirectoryOperation::Remove).await.map(drop).inspect_err(|error| {
+        let removal = async {
+            if !self.retention.is_zero() {
+                deleted::keep(lead, node, volume, self.retention).await?;
+            }
+            // This finds a directory only if the agent has not kept it.
+            call_agent(lead, node, name, DirectoryOperation::Remove).await.map(drop)
+        };
+        removal.await.inspect_err(|error| {
             record(&self.recorder, volume, PendingEvent::warning("VolumeFailedDelete", error_message(error)));
         })
     }

@@ -1,11 +1,12 @@
 //! The PV controller: binds PVCs to PVs, triggers provisioning, and reclaims PVs whose PVC is gone.
 //!
 //! [`plan`] makes the decisions. [`local`] provisions the built-in class; other classes need external provisioners.
-//! [`ephemeral`] creates the PVCs of generic ephemeral volumes.
+//! [`ephemeral`] creates the PVCs of generic ephemeral volumes. [`deleted`] keeps local volumes for a restore.
 //!
 //! Invariants: the PV names its PVC before the PVC names its PV. Each write carries the resourceVersion that was
 //! evaluated. A PV is released only after the API has confirmed that its PVC is gone.
 
+pub(crate) mod deleted;
 pub mod ephemeral;
 pub mod local;
 pub mod plan;

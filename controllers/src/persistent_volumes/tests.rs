@@ -62,6 +62,27 @@ async fn directory_is_removed_only_if_the_volume_is_unchanged_and_unbound() {
     assert!(reclaim(&volume, "5", true).await.is_empty());
 }
 
+#[tokio::test(start_paused = true)]
+async fn directory_is_removed_only_after_its_agent_has_responded_to_keeping_it() {
+    const KEEP: &str = "PUT /api/v1/nodes/n/proxy/deleted-volumes/pv";
+    let mut volume = local_volume("Released");
+    volume["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+
+    // An agent of an earlier release responds with 404.
+    for (code, writes) in [(200, 3), (404, 3), (500, 1)] {
+        let api = FakeApi::new(move |request, _| match request {
+            "GET /api/v1/persistentvolumes/pv" => (200, json!({"metadata": {"resourceVersion": "5"}})),
+            "GET /api/v1/namespaces/ns/persistentvolumeclaims/data" => not_found("data"),
+            KEEP if code != 200 => fake_api::failure(code, ""),
+            _ => ok(),
+        });
+        let remover = local::Remover::new(&cached(volume.clone())).with_retention(Duration::from_secs(60));
+
+        assert_eq!(remover.reconcile(&Key::cluster("pv"), &api.lead).await.is_ok(), code != 500);
+        assert_eq!(api.take_writes(), [KEEP, REMOVE_DIRECTORY, REMOVE_FINALIZER][..writes]);
+    }
+}
+
 #[tokio::test]
 async fn volume_is_released_only_in_the_evaluated_version() {
     let api = FakeApi::new(|request, body| match body["metadata"]["resourceVersion"].as_str() {

@@ -22,6 +22,7 @@ mod isolate;
 mod kinds;
 mod owned_pods;
 pub mod ownership;
+mod pause;
 pub mod pods;
 mod reports;
 mod resync;
@@ -38,13 +39,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use k8s_openapi::api::core::v1::Namespace;
 use parking_lot::Mutex;
 use pintle_base::clock;
 use pintle_base::error::Chain;
 use pintle_base::task::{self, Outage};
 use pintle_client::reflector::CacheSync;
 use pintle_client::watchdog::Watchdog;
-use pintle_client::{Clients, Key, LeaderGate, LeaderLease, Recorder, Reflectors, WorkQueue, failures, progress};
+use pintle_client::{
+    Clients, Key, LeaderGate, LeaderLease, Recorder, Reflectors, SharedReflector, WorkQueue, failures, progress,
+};
 use tokio::task::JoinSet;
 
 pub(crate) use delete::path_segment;
@@ -59,6 +63,8 @@ pub(crate) use isolate::isolate;
 pub use kinds::Kinds;
 pub use owned_pods::PodOwner;
 pub(crate) use owned_pods::{Failure, OwnedPods, offer, owner_of, pause};
+use pause::PausedKeys;
+pub(crate) use pause::paused_until;
 pub(crate) use reports::Reports;
 use resync::Turns;
 use subjects::Subjects;
@@ -193,6 +199,11 @@ impl Runtime {
         self.scope(|runtime, context| runtime.register(new(context)))
     }
 
+    /// As [`build`](Self::build), for a controller that stays out of a namespace while that is restored.
+    pub(crate) fn build_pausable<C: Controller>(&mut self, new: impl FnOnce(&Context) -> C) -> Arc<Subjects> {
+        self.scope(|runtime, context| runtime.register_with(new(context), Some(context.reflectors.of())))
+    }
+
     /// The controllers that `add` registers wait only for the caches requested from its context, or earlier from that
     /// of an enclosing scope. They must read no others.
     pub(crate) fn scope<T>(&mut self, add: impl FnOnce(&mut Self, &Context) -> T) -> T {
@@ -209,6 +220,15 @@ impl Runtime {
 
     /// As [`add`](Self::add), for a controller whose keys need to be described further.
     pub(crate) fn register<C: Controller>(&mut self, controller: C) -> Arc<Subjects> {
+        self.register_with(controller, None)
+    }
+
+    /// With `namespaces`, the controller respects their pauses.
+    fn register_with<C: Controller>(
+        &mut self,
+        controller: C,
+        namespaces: Option<SharedReflector<Namespace>>,
+    ) -> Arc<Subjects> {
         let intake = Intake::default();
         if !self.selection.needs(C::NAME) {
             return intake.subjects;
@@ -220,6 +240,7 @@ impl Runtime {
             retry_longest: C::RETRY_LONGEST,
             controller: Box::new(controller),
             intake: intake.clone(),
+            paused: namespaces.map(|namespaces| PausedKeys::new(namespaces, &intake)),
             reflectors: self.context.reflectors.clone(),
             recorder: self.context.recorder(C::NAME),
         }));
@@ -313,6 +334,7 @@ struct Keyed {
     retry_longest: Duration,
     controller: Box<dyn AnyController>,
     intake: Intake,
+    paused: Option<PausedKeys>,
     reflectors: Reflectors,
     recorder: Recorder,
 }
@@ -362,6 +384,15 @@ impl Keyed {
         if let Some(other) = self.reflectors.quarantined().iter().find(|other| subjects.must_wait(&key, other)) {
             tracing::debug!(kind = other.kind, object = %other.key, "reconcile waits for a quarantined object");
             return queue.add_after(key, QUARANTINE_POLL);
+        }
+
+        if let Some(since) = self.paused.as_ref().and_then(|paused| paused.waits_since(&key)) {
+            let about = subjects.reference(&key);
+            if about.uid.is_some() && since.elapsed() >= limits::PAUSE_POLL {
+                let text = "Waiting for the restore of the namespace; see its condition RestoreIncomplete";
+                self.recorder.warning(about, "NamespacePaused", text);
+            }
+            return queue.add_after(key, limits::PAUSE_POLL);
         }
 
         let about = Arc::new(subjects.reference(&key));
