@@ -36,6 +36,9 @@ pub struct BackupConfig {
     /// Disk space for recorded changes. Default: `2Gi`.
     #[serde(skip_serializing_if = "Option::is_none")]
     history_size: Option<Amount>,
+    /// Whether nodes keep deleted volumes of the class `local` for `history`, as space permits. Default: true.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    keep_volumes: Option<bool>,
     /// An S3 bucket that gets a copy of backups and recorded changes.
     #[serde(skip_serializing_if = "Option::is_none")]
     s3: Option<S3Config>,
@@ -72,6 +75,8 @@ impl BackupConfig {
         ensure!(keep > 0, "backup: keep is 0; to take no backups, set interval to 0");
         ensure!(interval.is_zero() || interval.as_secs() >= 2, "backup: interval is less than 2s");
         ensure!(!interval.is_zero() || history.is_zero(), "backup: history needs scheduled backups, and interval is 0");
+        let has_history = !history.is_zero() && history_bytes > 0;
+        ensure!(has_history || self.keep_volumes != Some(true), "backup: keep-volumes needs a history, and that is 0");
         Ok(Settings {
             version: crate::VERSION,
             directory: self.directory(data_dir),
@@ -115,6 +120,12 @@ impl S3Config {
 /// The backup settings of a server.
 pub(crate) fn settings(config: &ServerConfig) -> Result<Settings> {
     config.backup.clone().unwrap_or_default().settings(&config.data_dir)
+}
+
+/// How long nodes keep deleted local volumes.
+pub(crate) fn volume_retention(config: &ServerConfig) -> Result<Duration> {
+    let is_off = config.backup.as_ref().is_some_and(|backup| backup.keep_volumes == Some(false));
+    Ok(if is_off { Duration::ZERO } else { settings(config)?.history })
 }
 
 /// As [`Settings::local`], without reading the bucket's credentials.

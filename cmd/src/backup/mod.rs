@@ -5,4 +5,4 @@ mod config;
 mod list;
 pub(crate) mod source;
 
-pub(crate) use config::{BackupConfig, local_target, owner, settings};
+pub(crate) use config::{BackupConfig, local_target, owner, settings, volume_retention};

@@ -468,6 +468,7 @@ fn start_controllers(
         api.liveness(),
         &selection,
         fencing_setting(config, store, raft),
+        backup::volume_retention(config)?,
         group,
     );
 
