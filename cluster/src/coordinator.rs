@@ -162,11 +162,14 @@ impl Coordinator {
         let body = if body.is_null() { Body::empty() } else { Body::from(body.to_string()) };
         let request = http::Request::builder().method(method).uri(path).header(CONTENT_TYPE, media_type).body(body);
         let Ok(response) = self.api.local(user.clone()).oneshot(request.map_err(Status::internal)?).await;
-        let is_success = response.status().is_success();
+        let (is_success, code) = (response.status().is_success(), response.status().as_u16());
         let body = axum::body::to_bytes(response.into_body(), RESPONSE_BYTES).await.map_err(Status::internal)?;
         match is_success {
             true => serde_json::from_slice(&body).map_err(Status::internal),
-            false => Err(serde_json::from_slice(&body).unwrap_or_else(Status::internal)),
+            // An agent behind `nodes/proxy` may respond with plain text.
+            false => {
+                Err(serde_json::from_slice(&body).unwrap_or_else(|error| Status { code, ..Status::internal(error) }))
+            }
         }
     }
 

@@ -41,6 +41,22 @@ pub(crate) const TAKEOVER_BRIEF_SILENCE: Duration = SEGMENT_FLUSH_INTERVAL.satur
 pub(crate) const TAKEOVER_LIST_INTERVAL: Duration = Duration::from_secs(4);
 pub(crate) const TAKEOVER_LIST_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How long a namespace's controllers stay paused after the last sign of its restore: time to fix a failure and go on.
+pub(crate) const RESTORE_PAUSE: Duration = Duration::from_secs(3600);
+/// How long the restore of a namespace repeats a request that fails, as during an election.
+pub(crate) const RESTORE_RETRY: Duration = Duration::from_secs(30);
+/// The delay between such attempts, and between the reads of an object that it waits for.
+pub(crate) const RESTORE_POLL: Duration = Duration::from_millis(100);
+/// The attempts to change an object that others write too.
+pub(crate) const RESTORE_CONFLICT_RETRIES: usize = 50;
+/// How long it waits for the controllers to confirm their pause, or to count a quota. A new leader fills its caches first.
+pub(crate) const RESTORE_CONTROLLER_WAIT: Duration = Duration::from_secs(60);
+/// How long it waits for nodes to set aside the volumes of a namespace that was just deleted.
+pub(crate) const RESTORE_VOLUME_WAIT: Duration = Duration::from_secs(60);
+/// How long it waits for a webhook of the restored namespace to start, and how often it tries that.
+pub(crate) const RESTORE_WEBHOOK_WAIT: Duration = Duration::from_secs(180);
+pub(crate) const RESTORE_WEBHOOK_POLL: Duration = Duration::from_secs(2);
+
 /// How often the backup schedule is checked. It follows the wall clock, which may jump.
 pub(crate) const BACKUP_SCHEDULE_CHECK: Duration = Duration::from_secs(600);
 /// The backoff after a failed backup, upload or recording of changes.

@@ -11,8 +11,7 @@ use pintle_apiserver::types::Response;
 use pintle_backup::name::BackupName;
 use pintle_cluster::backup::restorable::{Listing, Restorable};
 use pintle_cluster::errors::{internal, not_found};
-use pintle_cluster::restore::recover;
-use pintle_common::admin_api::NamespaceRestore;
+use pintle_cluster::restore::{namespace, recover};
 use serde::Deserialize;
 use tokio_util::io::ReaderStream;
 
@@ -59,7 +58,7 @@ impl Routes {
     pub(super) fn restore_namespace(
         self: Arc<Self>,
         user: UserInfo,
-        request: NamespaceRestore,
+        request: namespace::Request,
     ) -> Result<Response, Status> {
         if let Some(why) = names::dns_label(&request.namespace).first() {
             return Err(Status::bad_request(format!("namespace {:?}: {why}", request.namespace)));
