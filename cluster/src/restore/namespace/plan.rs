@@ -1,16 +1,73 @@
 //! Decides, without I/O, which of a namespace's old objects to recreate, in which order and in which form.
 //!
-//! Data comes first and without its owners: a StatefulSet or operator that found its PVC or Secret missing would create
-//! an empty one. Everything else follows its owners. Owner references are restored last, with the new UIDs.
+//! An object comes before whatever would act on its absence. So configuration and data come before workloads, and
+//! dependents before their owners: a Deployment or an operator then finds what it made, and makes nothing anew.
 
-use std::collections::HashMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, HashMap};
 
+use pintle_api::kinds;
+use pintle_common::admin_client::segment;
 use serde_json::Value;
 
-/// Core resources that hold data or configuration, and that no object needs its owner for.
-const DATA: [&str; 5] = ["serviceaccounts", "configmaps", "secrets", "persistentvolumeclaims", "services"];
-/// Restored last, because they would reject objects that predate them, or whose usage is not counted yet.
-const LIMITS: [&str; 2] = ["resourcequotas", "limitranges"];
+/// The annotation of a Namespace with the moment to which an unfinished restore returns it.
+pub const RESTORING_TO: &str = "pintle.io/restoring-to";
+/// The annotation of a Namespace with the time at which its controllers resume.
+pub const PAUSED_UNTIL: &str = "pintle.io/paused-until";
+
+/// What no workload may start without, in the order of creation. A token Secret needs its account, and a binding its
+/// Role. A LimitRange would reject the PVCs that predate it.
+const CONFIGURATION: [(&str, &str); 10] = [
+    ("v1", "serviceaccounts"),
+    ("v1", "secrets"),
+    ("v1", "configmaps"),
+    ("v1", "persistentvolumeclaims"),
+    ("v1", "services"),
+    ("v1", "endpoints"),
+    ("rbac.authorization.k8s.io/v1", "roles"),
+    ("rbac.authorization.k8s.io/v1", "rolebindings"),
+    ("networking.k8s.io/v1", "networkpolicies"),
+    ("v1", "limitranges"),
+];
+
+const WORKLOADS: [(&str, &str); 7] = [
+    ("apps/v1", "daemonsets"),
+    ("apps/v1", "deployments"),
+    ("apps/v1", "replicasets"),
+    ("apps/v1", "statefulsets"),
+    ("batch/v1", "cronjobs"),
+    ("batch/v1", "jobs"),
+    ("v1", "replicationcontrollers"),
+];
+
+/// The longest chain of owners that is followed, since owner references may form a cycle.
+const OWNER_DEPTH: usize = 32;
+
+/// The objects that are created together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    Namespace,
+    Configuration,
+    /// Built-in kinds that start nothing, such as Ingresses and ControllerRevisions.
+    Other,
+    Quotas,
+    Workloads,
+    /// These follow the workloads, because no pause reaches an operator outside the namespace.
+    CustomResources,
+    /// These come last, because the scheduler and the nodes act on them at once.
+    Pods,
+}
+
+impl Stage {
+    /// The stages after the Namespace. A quota must precede the first pod, but would reject objects that predate it.
+    pub fn order(is_paused: bool) -> [Self; 6] {
+        if is_paused {
+            [Self::Configuration, Self::Other, Self::Workloads, Self::CustomResources, Self::Quotas, Self::Pods]
+        } else {
+            [Self::Configuration, Self::Other, Self::Quotas, Self::Workloads, Self::CustomResources, Self::Pods]
+        }
+    }
+}
 
 /// An object as it was stored.
 #[derive(Clone, Debug)]
@@ -25,7 +82,7 @@ impl Old {
     }
 
     pub fn uid(&self) -> &str {
-        text(&self.object["metadata"]["uid"])
+        uid(&self.object)
     }
 
     /// Such as `deployment/web`.
@@ -33,64 +90,147 @@ impl Old {
         format!("{}/{}", text(&self.object["kind"]).to_lowercase(), self.name())
     }
 
+    /// Whether `pattern` names it by its kind or its resource.
+    pub fn matches(&self, pattern: &str) -> bool {
+        matches(pattern, text(&self.object["kind"]), self.name()) || matches(pattern, &self.resource, self.name())
+    }
+
     pub fn is(&self, api_version: &str, resource: &str) -> bool {
         self.object["apiVersion"] == api_version && self.resource == resource
     }
 
-    pub fn owners(&self) -> &[Value] {
-        self.object["metadata"]["ownerReferences"].as_array().map_or(&[], Vec::as_slice)
+    pub fn is_namespace(&self) -> bool {
+        self.is("v1", "namespaces")
     }
 
-    pub fn is_data(&self) -> bool {
-        DATA.iter().any(|resource| self.is("v1", resource))
+    fn is_custom(&self) -> bool {
+        let (group, version) = kinds::split_api_version(text(&self.object["apiVersion"])).unwrap_or_default();
+        kinds::by_resource(group, version, &self.resource).is_none()
+    }
+
+    pub fn owners(&self) -> &[Value] {
+        items(&self.object["metadata"]["ownerReferences"])
+    }
+
+    /// The UID of its controlling owner.
+    pub fn controller(&self) -> Option<&str> {
+        self.owners().iter().find(|owner| owner["controller"] == true).map(|owner| text(&owner["uid"]))
+    }
+
+    pub fn stage(&self) -> Stage {
+        if self.is_namespace() {
+            Stage::Namespace
+        } else if self.position_in(&CONFIGURATION).is_some() {
+            Stage::Configuration
+        } else if self.position_in(&WORKLOADS).is_some() {
+            Stage::Workloads
+        } else if self.is("v1", "resourcequotas") {
+            Stage::Quotas
+        } else if self.is("v1", "pods") {
+            Stage::Pods
+        } else if self.is_custom() {
+            Stage::CustomResources
+        } else {
+            Stage::Other
+        }
+    }
+
+    fn position_in(&self, resources: &[(&str, &str)]) -> Option<usize> {
+        resources.iter().position(|(api_version, resource)| self.is(api_version, resource))
     }
 
     /// The path of its collection in the API.
     pub fn collection(&self) -> String {
-        let version = text(&self.object["apiVersion"]);
-        let root = if version.contains('/') { "apis" } else { "api" };
+        let root = api_root(text(&self.object["apiVersion"]));
         match self.object["metadata"]["namespace"].as_str() {
-            Some(namespace) => format!("/{root}/{version}/namespaces/{namespace}/{}", self.resource),
-            None => format!("/{root}/{version}/{}", self.resource),
+            Some(namespace) => format!("{root}/namespaces/{namespace}/{}", self.resource),
+            None => format!("{root}/{}", self.resource),
         }
     }
 
-    /// Whether a controller creates it again from other objects; such an object is not even reported.
-    pub fn is_derived(&self) -> bool {
+    pub fn path(&self) -> String {
+        format!("{}/{}", self.collection(), segment(self.name()))
+    }
+
+    /// Whether a controller or a node creates it again from other objects.
+    fn is_derived(&self) -> bool {
         let labels = &self.object["metadata"]["labels"];
-        let is_controlled = self.owners().iter().any(|owner| owner["controller"] == true);
+        let is_controlled = self.controller().is_some();
+        let has_pod_as_owner = self.owners().iter().any(is_pod);
         self.is("v1", "events")
             || self.is("coordination.k8s.io/v1", "leases")
+            || self.resource == "podcertificaterequests"
             || (self.is("v1", "configmaps") && self.name() == "kube-root-ca.crt")
             || (self.is("v1", "endpoints") && !labels["endpoints.kubernetes.io/managed-by"].is_null())
             || (is_controlled && (self.is("v1", "pods") || self.is("discovery.k8s.io/v1", "endpointslices")))
+            // A pod does not start with a claim that was made for its predecessor.
+            || (has_pod_as_owner && matches!(self.resource.as_str(), "persistentvolumeclaims" | "resourceclaims"))
     }
 
-    /// Returns the reason why the object must not be recreated, if there is one.
+    /// Returns the reason why the object must not be recreated, if it shows one itself.
     pub fn skip_reason(&self) -> Option<&'static str> {
-        let status = &self.object["status"];
-        let mut conditions = status["conditions"].as_array().into_iter().flatten();
-        let has_finished = (self.is("v1", "pods") && matches!(text(&status["phase"]), "Succeeded" | "Failed"))
-            || (self.is("batch/v1", "jobs")
-                && conditions.any(|it| it["status"] == "True" && matches!(text(&it["type"]), "Complete" | "Failed")));
-        match self.object["metadata"]["deletionTimestamp"].is_null() {
-            false => Some("it was being deleted at that time"),
-            true => has_finished.then_some("it had finished, and would run again"),
+        if is_terminating(&self.object) {
+            return Some("it was being deleted at that time");
         }
+        (self.has_ended("Succeeded", "Complete") || self.has_ended("Failed", "Failed"))
+            .then_some("it had finished, and would run again")
+    }
+
+    /// Whether it is a pod in `phase`, or a Job with `condition`.
+    fn has_ended(&self, phase: &str, condition: &str) -> bool {
+        let status = &self.object["status"];
+        let has_condition =
+            items(&status["conditions"]).iter().any(|it| it["type"] == condition && it["status"] == "True");
+        (self.is("v1", "pods") && status["phase"] == phase) || (self.is("batch/v1", "jobs") && has_condition)
+    }
+
+    /// Whether it is a Job, or a pod without a controller, that may have run to completion later.
+    pub fn may_finish(&self) -> bool {
+        let is_finite_pod = self.is("v1", "pods") && self.object["spec"]["restartPolicy"] != "Always";
+        (is_finite_pod || self.is("batch/v1", "jobs")) && !self.is_derived() && self.skip_reason().is_none()
+    }
+
+    /// Whether it had done a part of its work.
+    pub fn has_started(&self) -> bool {
+        self.may_finish() && !self.object["status"]["startTime"].is_null()
+    }
+
+    /// Whether `live` is the empty `default` ServiceAccount that a controller has made in place of this one.
+    pub fn is_replaced_by_placeholder(&self, live: &Value) -> bool {
+        if !self.is("v1", "serviceaccounts") || self.name() != "default" || uid(live) == self.uid() {
+            return false;
+        }
+
+        let is_unset = |value: &Value| value.is_null() || value.as_array().is_some_and(Vec::is_empty);
+        let has_no_fields = ["secrets", "imagePullSecrets", "automountServiceAccountToken"].map(|field| &live[field]);
+        let has_no_metadata = ["labels", "annotations", "ownerReferences"].map(|field| &live["metadata"][field]);
+        has_no_fields.into_iter().chain(has_no_metadata).all(is_unset) && !self.differences(live).is_empty()
     }
 
     /// The body of the request that creates it, without owners and without what the cluster assigns.
     pub fn body(&self) -> Value {
         let mut body = self.object.clone();
-        remove(&mut body, "", &["status"]);
+        // Without a status subresource, the status is ordinary data. With one, the API server ignores it.
+        if !self.is_custom() {
+            remove(&mut body, "", &["status"]);
+        }
         let assigned =
             ["uid", "resourceVersion", "generation", "creationTimestamp", "managedFields", "ownerReferences"];
         remove(&mut body, "/metadata", &assigned);
-        if self.is("v1", "pods") {
-            remove(&mut body, "/spec", &["nodeName", "priority", "ephemeralContainers"]);
+
+        if self.is_namespace() {
+            remove(&mut body, "/metadata/annotations", &[RESTORING_TO, PAUSED_UNTIL]);
+        } else if self.is("v1", "pods") {
+            remove(&mut body, "/spec", &["priority", "ephemeralContainers"]);
+            if !self.chooses_its_node() {
+                remove(&mut body, "/spec", &["nodeName"]);
+            }
         } else if self.is("v1", "persistentvolumeclaims") {
-            let bound = ["pv.kubernetes.io/bind-completed", "pv.kubernetes.io/bound-by-controller"];
-            remove(&mut body, "/metadata/annotations", &bound);
+            // With it, the PVC would be Lost until its volume is back.
+            remove(&mut body, "/metadata/annotations", &["pv.kubernetes.io/bind-completed"]);
+            if body["spec"]["volumeName"].is_null() {
+                release_volume(&mut body);
+            }
         } else if self.is("v1", "secrets") && body["type"] == "kubernetes.io/service-account-token" {
             remove(&mut body, "", &["data"]);
             remove(&mut body, "/metadata/annotations", &["kubernetes.io/service-account.uid"]);
@@ -100,35 +240,108 @@ impl Old {
                 remove(&mut body, labels, &["controller-uid", "batch.kubernetes.io/controller-uid"]);
             }
         }
+
+        if body["metadata"]["annotations"].as_object().is_some_and(|annotations| annotations.is_empty()) {
+            remove(&mut body, "/metadata", &["annotations"]);
+        }
         body
     }
 
+    /// Whether the pod's author has set its node. The scheduler's choice has no field manager.
+    fn chooses_its_node(&self) -> bool {
+        let managers = items(&self.object["metadata"]["managedFields"]);
+        managers.iter().any(|entry| entry.pointer("/fieldsV1/f:spec/f:nodeName").is_some())
+    }
+
     /// The fields in which `live` differs, such as `spec.replicas`.
-    pub fn differences(&self, live: Value) -> Vec<String> {
-        let (old, live) = (self.body(), Self { resource: self.resource.clone(), object: live }.body());
+    pub fn differences(&self, live: &Value) -> Vec<String> {
+        let live = Self { resource: self.resource.clone(), object: live.clone() };
+        let mut bodies = [self.body(), live.body()];
+        for body in &mut bodies {
+            remove(body, "", &["status"]);
+        }
+
         let mut fields = Vec::new();
-        compare("", &old, &live, &mut fields);
+        compare("", &bodies[0], &bodies[1], &mut fields);
         fields
     }
 }
 
-/// Sorts `objects` into the order in which they are created.
-pub fn sort(objects: &mut [Old]) {
-    let owner_of = |old: &Old| Some((old.uid().to_owned(), text(&old.owners().first()?["uid"]).to_owned()));
-    let owners: HashMap<String, String> = objects.iter().filter_map(owner_of).collect();
-    objects.sort_by_cached_key(|old| {
-        // Bounded, since owner references may form a cycle.
-        let depth = std::iter::successors(owners.get(old.uid()), |uid| owners.get(*uid)).take(32).count();
-        let phase = match () {
-            () if old.is("v1", "namespaces") => 0,
-            () if old.is_data() => 1,
-            // No pod may run before its NetworkPolicies hold.
-            () if old.is("networking.k8s.io/v1", "networkpolicies") => 2,
-            () if LIMITS.iter().any(|resource| old.is("v1", resource)) => 4,
-            () => 3,
-        };
-        (phase, depth, old.label())
-    });
+/// Removes the objects that come back by themselves. They are not even reported.
+pub fn remove_derived(objects: &mut Vec<Old>) {
+    objects.retain(|old| !old.is_derived());
+
+    // What belongs to such pods alone, such as a leader's lock, would never be garbage collected.
+    let uids: BTreeSet<String> = objects.iter().map(|old| old.uid().to_owned()).collect();
+    let is_derived_pod = |owner: &Value| is_pod(owner) && !uids.contains(text(&owner["uid"]));
+    objects.retain(|old| old.owners().is_empty() || !old.owners().iter().all(is_derived_pod));
+}
+
+fn is_pod(owner: &Value) -> bool {
+    owner["apiVersion"] == "v1" && owner["kind"] == "Pod"
+}
+
+/// The UIDs of the Jobs and pods that succeed in `versions`, the later states of those objects and their Namespace.
+pub fn succeeded(versions: impl Iterator<Item = Old>) -> BTreeSet<String> {
+    // A container that is stopped by a deletion may exit with 0, although its work is not done.
+    let before_deletion = versions.take_while(|old| !(old.is_namespace() && is_terminating(&old.object)));
+    let succeeded =
+        before_deletion.filter(|old| old.has_ended("Succeeded", "Complete") && !is_terminating(&old.object));
+    succeeded.map(|old| old.uid().to_owned()).collect()
+}
+
+/// Sorts the Namespace first, and each object after its controller.
+pub fn sort_owners_first(objects: &mut [Old]) {
+    let depths = depths(objects.iter());
+    objects.sort_by_cached_key(|old| (!old.is_namespace(), depths[old.uid()], old.label()));
+}
+
+/// The indexes of the objects of `stage`, in the order of their creation.
+pub fn creation_order(objects: &[&Old], stage: Stage) -> Vec<usize> {
+    let depths = depths(objects.iter().copied());
+    let mut order: Vec<usize> = (0..objects.len()).filter(|at| objects[*at].stage() == stage).collect();
+    order.sort_by_key(|at| (objects[*at].position_in(&CONFIGURATION), Reverse(depths[objects[*at].uid()])));
+    order
+}
+
+/// The length of each object's chain of owners, by UID.
+fn depths<'a>(objects: impl Iterator<Item = &'a Old>) -> HashMap<String, usize> {
+    let owner_of = |old: &'a Old| old.controller().or_else(|| old.owners().first().map(|owner| text(&owner["uid"])));
+    let owners: HashMap<&str, Option<&str>> = objects.map(|old| (old.uid(), owner_of(old))).collect();
+
+    let depth = |owner: Option<&'a str>| {
+        std::iter::successors(owner, |uid| owners.get(uid).copied().flatten()).take(OWNER_DEPTH).count()
+    };
+    owners.iter().map(|(uid, owner)| ((*uid).to_owned(), depth(*owner))).collect()
+}
+
+/// Whether `pattern` is `KIND` or `KIND/NAME`.
+pub fn matches(pattern: &str, kind: &str, name: &str) -> bool {
+    match pattern.split_once('/') {
+        Some((wanted_kind, wanted_name)) => wanted_kind.eq_ignore_ascii_case(kind) && wanted_name == name,
+        None => pattern.eq_ignore_ascii_case(kind),
+    }
+}
+
+/// Whether `error` says that a webhook behind a Service of `namespace` could not be called.
+pub fn is_webhook_of(namespace: &str, error: &str) -> bool {
+    error.contains("webhook") && error.contains("Post \"https://") && error.contains(&format!(".{namespace}.svc"))
+}
+
+/// Whether the controller has written a ResourceQuota's limits and usage.
+pub fn is_counted(quota: &Value) -> bool {
+    let has_limits = quota["spec"]["hard"].as_object().is_some_and(|limits| !limits.is_empty());
+    !has_limits || quota["status"]["hard"] == quota["spec"]["hard"]
+}
+
+/// Clears what ties a PVC to its volume, so that it gets a new one.
+pub fn release_volume(claim: &mut Value) {
+    remove(claim, "/spec", &["volumeName"]);
+    remove(
+        claim,
+        "/metadata/annotations",
+        &["pv.kubernetes.io/bound-by-controller", "volume.kubernetes.io/selected-node"],
+    );
 }
 
 /// Clears a Service's cluster IPs and node ports, for when another Service has taken them.
@@ -141,7 +354,7 @@ pub fn release_addresses(service: &mut Value) {
     ports.into_iter().flatten().for_each(|port| remove(port, "", &["nodePort"]));
 }
 
-pub fn remove(object: &mut Value, pointer: &str, keys: &[&str]) {
+fn remove(object: &mut Value, pointer: &str, keys: &[&str]) {
     if let Some(fields) = object.pointer_mut(pointer).and_then(Value::as_object_mut) {
         fields.retain(|key, _| !keys.contains(&key.as_str()));
     }
@@ -160,8 +373,28 @@ fn compare(path: &str, old: &Value, live: &Value, fields: &mut Vec<String>) {
     }
 }
 
-fn text(value: &Value) -> &str {
+/// The path of an API version, such as `/apis/apps/v1`. That of an owner reference is a user's text.
+pub fn api_root(api_version: &str) -> String {
+    match api_version.split_once('/') {
+        Some((group, version)) => format!("/apis/{}/{}", segment(group), segment(version)),
+        None => format!("/api/{}", segment(api_version)),
+    }
+}
+
+pub fn is_terminating(object: &Value) -> bool {
+    !object["metadata"]["deletionTimestamp"].is_null()
+}
+
+pub fn uid(object: &Value) -> &str {
+    text(&object["metadata"]["uid"])
+}
+
+pub fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
+}
+
+pub fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
 }
 
 #[cfg(test)]
@@ -170,39 +403,93 @@ mod tests {
 
     use super::*;
 
+    /// An object whose UID is its kind, and so is that of its controller.
     fn old(api_version: &str, kind: &str, owner: Option<&str>) -> Old {
-        let owners: Vec<Value> = owner.iter().map(|uid| json!({"uid": uid, "controller": true})).collect();
+        let reference = |kind| json!({"apiVersion": "v1", "kind": kind, "uid": kind, "controller": true});
+        let owners: Vec<Value> = owner.into_iter().map(reference).collect();
         let metadata = json!({"name": "x", "uid": kind, "ownerReferences": owners});
         let object = json!({"apiVersion": api_version, "kind": kind, "metadata": metadata});
         Old { resource: format!("{}s", kind.to_lowercase()), object }
     }
 
-    #[test]
-    fn data_comes_before_workloads_and_owners_before_their_dependents() {
-        let mut objects = [
-            old("v1", "ResourceQuota", None),
-            old("apps/v1", "ControllerRevision", Some("StatefulSet")),
-            old("apps/v1", "StatefulSet", Some("Zoo")),
-            old("example.com/v1", "Zoo", None),
-            old("v1", "PersistentVolumeClaim", Some("StatefulSet")),
-            old("v1", "Namespace", None),
-        ];
-        sort(&mut objects);
-        let order: Vec<&str> = objects.iter().map(Old::uid).collect();
-        assert_eq!(
-            order,
-            ["Namespace", "PersistentVolumeClaim", "Zoo", "StatefulSet", "ControllerRevision", "ResourceQuota"]
-        );
-        sort(&mut [old("v1", "A", Some("B")), old("v1", "B", Some("A"))]);
+    fn order(objects: &[Old], is_paused: bool) -> String {
+        let objects: Vec<&Old> = objects.iter().collect();
+        let indexes = Stage::order(is_paused).into_iter().flat_map(|stage| creation_order(&objects, stage));
+        indexes.map(|at| objects[at].uid()).collect::<Vec<_>>().join(" ")
     }
 
     #[test]
-    fn what_would_run_twice_is_left_out() {
-        assert!(old("v1", "Pod", Some("ReplicaSet")).is_derived() && !old("v1", "Pod", None).is_derived());
-        let mut job = old("batch/v1", "Job", None);
-        assert_eq!(job.skip_reason(), None);
-        job.object["status"] = json!({"conditions": [{"type": "Complete", "status": "True"}]});
-        assert!(job.skip_reason().is_some());
+    fn configuration_comes_before_workloads_and_dependents_before_their_owners() {
+        let objects = [
+            old("v1", "Pod", None),
+            old("v1", "ResourceQuota", None),
+            old("example.com/v1", "Zoo", None),
+            old("example.com/v1", "Cage", Some("Zoo")),
+            old("apps/v1", "Deployment", Some("Cage")),
+            old("apps/v1", "ReplicaSet", Some("Deployment")),
+            old("v1", "LimitRange", None),
+            old("v1", "Secret", Some("Zoo")),
+            old("v1", "ServiceAccount", None),
+        ];
+        let configuration = "ServiceAccount Secret LimitRange";
+        let workloads = "ReplicaSet Deployment Cage Zoo";
+
+        assert_eq!(order(&objects, true), format!("{configuration} {workloads} ResourceQuota Pod"));
+        assert_eq!(order(&objects, false), format!("{configuration} ResourceQuota {workloads} Pod"));
+        sort_owners_first(&mut [old("v1", "A", Some("B")), old("v1", "B", Some("A"))]);
+    }
+
+    #[test]
+    fn what_belongs_to_a_controlled_pod_is_left_out_with_it() {
+        let left = |owner| {
+            let mut objects = vec![
+                old("v1", "Pod", owner),
+                old("v1", "ConfigMap", Some("Pod")),
+                old("v1", "PersistentVolumeClaim", Some("Pod")),
+            ];
+            remove_derived(&mut objects);
+            objects.iter().map(Old::label).collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!(left(Some("ReplicaSet")), "");
+        assert_eq!(left(None), "pod/x configmap/x");
+    }
+
+    #[test]
+    fn job_counts_as_completed_only_before_its_namespace_is_deleted() {
+        let running = old("batch/v1", "Job", None);
+        let mut complete = running.clone();
+        complete.object["status"] = json!({"conditions": [{"type": "Complete", "status": "True"}]});
+        let mut terminating = old("v1", "Namespace", None);
+        terminating.object["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+
+        assert!(running.may_finish() && complete.skip_reason().is_some());
+        assert!(succeeded([running, complete.clone(), terminating.clone()].into_iter()).contains("Job"));
+        assert!(succeeded([terminating, complete].into_iter()).is_empty());
+    }
+
+    #[test]
+    fn only_an_untouched_default_service_account_is_filled_in() {
+        let mut account = old("v1", "ServiceAccount", None);
+        account.object["metadata"]["name"] = json!("default");
+        let mut live = account.object.clone();
+        account.object["automountServiceAccountToken"] = json!(false);
+        assert!(!account.is_replaced_by_placeholder(&live), "a user has edited the same object");
+
+        live["metadata"]["uid"] = json!("new");
+        assert!(account.is_replaced_by_placeholder(&live));
+
+        live["imagePullSecrets"] = json!([{"name": "registry"}]);
+        assert!(!account.is_replaced_by_placeholder(&live));
+    }
+
+    #[test]
+    fn pod_keeps_only_a_node_that_its_author_chose() {
+        let mut pod = old("v1", "Pod", None);
+        pod.object["spec"] = json!({"nodeName": "w1"});
+        assert!(pod.body()["spec"]["nodeName"].is_null());
+
+        pod.object["metadata"]["managedFields"] = json!([{"fieldsV1": {"f:spec": {"f:nodeName": {}}}}]);
+        assert_eq!(pod.body()["spec"]["nodeName"], "w1");
     }
 
     #[test]
@@ -210,7 +497,8 @@ mod tests {
         let mut secret = old("v1", "Secret", None);
         secret.object["data"] = json!({"a": "MQ==", "b": "Mg=="});
         let mut live = secret.object.clone();
-        (live["metadata"]["uid"], live["data"]) = (json!("new"), json!({"a": "MQ==", "c": "Mw=="}));
-        assert_eq!(secret.differences(live), ["data.b", "data.c"]);
+        live["metadata"]["uid"] = json!("new");
+        live["data"] = json!({"a": "MQ==", "c": "Mw=="});
+        assert_eq!(secret.differences(&live), ["data.b", "data.c"]);
     }
 }

@@ -1,0 +1,280 @@
+//! Creates the missing objects stage by stage, gives them their metadata, and lets the controllers in.
+//!
+//! Invariant: the pause ends only when no object has failed. Objects that need a webhook of this namespace are the
+//! exception to "all objects first": that webhook runs only after the pause.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, Result, bail, ensure};
+use pintle_base::clock;
+use pintle_common::admin_api::Action;
+use serde_json::{Value, json};
+
+use super::api::Api;
+use super::marker::Marker;
+use super::metadata::{self, MANAGER, Uids};
+use super::plan::{self, Old, Stage, is_terminating, items, text};
+use super::survey::{Item, State, Survey};
+use super::volumes::Data;
+use super::{Report, Request};
+use crate::limits;
+
+pub(super) async fn write(api: &Api<'_>, survey: Survey, request: &Request) -> Result<Report> {
+    let has_work = survey.items.iter().any(|item| item.state == State::Missing || item.lacks_metadata);
+    if !has_work && !survey.is_resumed {
+        return Ok(survey.report(false));
+    }
+
+    let marker = Marker::new(api, &request.namespace, request.time);
+    let mut writer = Writer { api, namespace: &request.namespace, survey, marker };
+    let is_paused = writer.begin().await?;
+    for stage in Stage::order(is_paused) {
+        if !writer.survey.holds_back(stage) {
+            writer.create_stage(stage).await?;
+        }
+    }
+
+    // Controllers can work with an object that lacks some metadata.
+    let has_all_objects = !writer.survey.has_failures();
+    writer.restore_metadata().await?;
+    if has_all_objects {
+        writer.marker.end_pause().await?;
+    }
+    writer.retry_after_webhooks().await?;
+
+    let Writer { survey, marker, .. } = writer;
+    let is_paused = marker.is_paused();
+    if !survey.has_failures() {
+        marker.clear().await?;
+    }
+    Ok(survey.report(is_paused))
+}
+
+struct Writer<'a> {
+    api: &'a Api<'a>,
+    namespace: &'a str,
+    survey: Survey,
+    marker: Marker<'a>,
+}
+
+impl Writer<'_> {
+    /// Creates or marks the Namespace. Returns whether its controllers are known to be paused.
+    async fn begin(&mut self) -> Result<bool> {
+        let item = self.survey.items.first_mut().context("the Namespace is missing")?;
+        if item.state == State::Missing {
+            let mut body = request_body(item, &self.survey.uids);
+            self.marker.add_to(&mut body);
+            create(self.api, item, body, &mut self.survey.uids).await.context("create the namespace")?;
+        }
+
+        self.marker.set().await?;
+        if !self.marker.is_paused() {
+            return Ok(false);
+        }
+
+        let is_confirmed = self.marker.is_confirmed().await?;
+        if !is_confirmed {
+            self.survey.warnings.push(
+                "the controllers did not confirm their pause, so workloads may have started before all objects were \
+                 written; the leader may run an older release, or lack namespace-restore-controller"
+                    .to_owned(),
+            );
+        }
+        Ok(is_confirmed)
+    }
+
+    async fn create_stage(&mut self, stage: Stage) -> Result<()> {
+        let objects: Vec<&Old> = self.survey.items.iter().map(|item| &item.old).collect();
+        let mut order = plan::creation_order(&objects, stage);
+        order.retain(|at| self.survey.items[*at].state == State::Missing);
+
+        for at in &order {
+            self.marker.renew().await?;
+            self.restore(*at).await;
+        }
+        if stage == Stage::Quotas {
+            self.wait_for_quotas().await?;
+        }
+        Ok(())
+    }
+
+    async fn restore(&mut self, at: usize) {
+        let item = &mut self.survey.items[at];
+        let Err(error) = restore(self.api, item, &mut self.survey.uids).await else { return };
+
+        let needs_own_webhook = plan::is_webhook_of(self.namespace, &format!("{error:#}"));
+        let may_wait = needs_own_webhook && item.old.stage() != Stage::Configuration;
+        item.fail(&error);
+        if may_wait {
+            item.state = State::AwaitsWebhook;
+        }
+    }
+
+    /// A quota limits nothing until its controller has counted the namespace's objects.
+    async fn wait_for_quotas(&mut self) -> Result<()> {
+        let began = clock::now();
+        for item in &self.survey.items {
+            if item.old.stage() != Stage::Quotas || !item.lacks_metadata {
+                continue;
+            }
+            while !self.api.get(&item.old.path()).await?.is_none_or(|quota| plan::is_counted(&quota)) {
+                if began.elapsed() > limits::RESTORE_CONTROLLER_WAIT {
+                    self.survey
+                        .warnings
+                        .push(format!("{} is not counted yet, so pods may exceed it", item.old.label()));
+                    break;
+                }
+                clock::sleep(limits::RESTORE_POLL).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates the objects whose webhook was not running, once it does.
+    async fn retry_after_webhooks(&mut self) -> Result<()> {
+        let is_waiting = |item: &Item| item.state == State::AwaitsWebhook;
+        let waiting: Vec<usize> =
+            (0..self.survey.items.len()).filter(|at| is_waiting(&self.survey.items[*at])).collect();
+        if waiting.is_empty() {
+            return Ok(());
+        }
+
+        // No webhook starts while other objects hold back the workloads.
+        let may_start = !self.marker.is_paused() && !self.survey.lacks_configuration();
+        let began = clock::now();
+        // Dependents first, as in a stage.
+        for at in waiting.into_iter().rev() {
+            while may_start && self.survey.items[at].state == State::AwaitsWebhook {
+                self.survey.items[at].detail.clear();
+                self.restore(at).await;
+                if self.survey.items[at].state != State::AwaitsWebhook || began.elapsed() > limits::RESTORE_WEBHOOK_WAIT
+                {
+                    break;
+                }
+                clock::sleep(limits::RESTORE_WEBHOOK_POLL).await;
+            }
+
+            let item = &mut self.survey.items[at];
+            if may_start && item.state == State::AwaitsWebhook {
+                item.state = State::Done(Action::Failed);
+            }
+        }
+        self.restore_metadata().await
+    }
+
+    /// Gives the recreated objects their owners and field managers. One whose owner is still to come is left for later.
+    async fn restore_metadata(&mut self) -> Result<()> {
+        let is_to_come =
+            |item: &&Item| item.state != State::Done(Action::Skipped) && !self.survey.uids.contains_key(item.old.uid());
+        let to_come: BTreeSet<String> =
+            self.survey.items.iter().filter(is_to_come).map(|item| item.old.uid().to_owned()).collect();
+
+        for item in &mut self.survey.items {
+            let awaits_owner = item.old.owners().iter().any(|owner| to_come.contains(text(&owner["uid"])));
+            if !item.lacks_metadata || item.has_failed() || awaits_owner {
+                continue;
+            }
+
+            self.marker.renew().await?;
+            match restore_metadata(self.api, &item.old, &self.survey.uids).await {
+                Ok(()) => item.lacks_metadata = false,
+                Err(error) => item.fail(&error.context("it exists, but lacks its owners or field managers")),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Creates an object, with the volume of a PVC.
+async fn restore(api: &Api<'_>, item: &mut Item, uids: &mut Uids) -> Result<()> {
+    item.data.recover(api).await?;
+
+    let body = request_body(item, uids);
+    let live = create(api, item, body, uids).await?;
+
+    if matches!(item.data, Data::Retained { .. } | Data::OnNode { .. }) {
+        let has_its_volume = live["spec"]["volumeName"] == item.old.object["spec"]["volumeName"];
+        ensure!(has_its_volume, "it was just created without its old volume; delete it and its workloads");
+        item.data.bind(api, &live).await?;
+    }
+    Ok(())
+}
+
+fn request_body(item: &Item, uids: &Uids) -> Value {
+    let mut body = item.old.body();
+    if matches!(item.data, Data::Gone(_)) {
+        plan::release_volume(&mut body);
+    }
+
+    let owners = metadata::owners(&item.old, &[], uids);
+    if !owners.is_empty() {
+        body["metadata"]["ownerReferences"] = owners.into();
+    }
+    body
+}
+
+/// Creates the object, unless it exists by now. Returns it as it is then.
+async fn create(api: &Api<'_>, item: &mut Item, mut body: Value, uids: &mut Uids) -> Result<Value> {
+    let collection = item.old.collection();
+    let mut created = api.create(&collection, MANAGER, &body).await;
+    if item.old.is("v1", "services") && created.as_ref().is_err_and(|status| status.code == 422) {
+        // After an attempt with an unknown outcome, the Service itself may have the addresses.
+        plan::release_addresses(&mut body);
+        created = api.create(&collection, MANAGER, &body).await;
+        if created.is_ok() {
+            "with a new IP and node ports".clone_into(&mut item.detail);
+        }
+    }
+
+    let (live, is_own) = match created {
+        Ok(live) => (live, true),
+        Err(status) if status.code == 409 => {
+            let live = api.get(&item.old.path()).await?.ok_or(status)?;
+            ensure!(!is_terminating(&live), "it is still being deleted; run this command again when it is gone");
+            if item.old.is_replaced_by_placeholder(&live) {
+                body["metadata"]["resourceVersion"] = live["metadata"]["resourceVersion"].clone();
+                (api.patch(&item.old.path(), MANAGER, &body).await?, true)
+            } else {
+                let is_own = metadata::is_unfinished(&live);
+                (live, is_own)
+            }
+        }
+        Err(status) => return Err(status.into()),
+    };
+
+    uids.insert(item.old.uid().to_owned(), plan::uid(&live).to_owned());
+    if is_own {
+        item.state = State::Done(Action::Created);
+        item.lacks_metadata = true;
+    } else {
+        item.compare(&live);
+    }
+    Ok(live)
+}
+
+async fn restore_metadata(api: &Api<'_>, old: &Old, uids: &Uids) -> Result<()> {
+    let path = old.path();
+    for _ in 0..limits::RESTORE_CONFLICT_RETRIES {
+        // A Job with a time to live may be gone already.
+        let Some(live) = api.get(&path).await? else { return Ok(()) };
+        let present = items(&live["metadata"]["ownerReferences"]);
+        let owners = metadata::owners(old, present, uids);
+
+        // The managers come last and alone, because the writer of any other change becomes a manager.
+        let has_owners = owners.len() == present.len();
+        let mut change = if has_owners {
+            json!({"managedFields": metadata::managed_fields(old, &live, uids)})
+        } else {
+            json!({"ownerReferences": owners})
+        };
+        change["resourceVersion"] = live["metadata"]["resourceVersion"].clone();
+
+        match api.patch(&path, MANAGER, &json!({"metadata": change})).await {
+            Ok(_) if has_owners => return Ok(()),
+            Ok(_) => (),
+            Err(status) if status.code == 409 => clock::sleep(limits::RESTORE_POLL).await,
+            Err(status) => return Err(status.into()),
+        }
+    }
+    bail!("it keeps changing")
+}
