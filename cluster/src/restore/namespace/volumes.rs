@@ -231,7 +231,8 @@ fn volume_path(name: &str) -> String {
 }
 
 fn directory_path(node: &str, volume: &Value) -> String {
-    format!("/api/v1/nodes/{}/proxy/deleted-volumes/{}", segment(node), segment(text(&volume["metadata"]["name"])))
+    // The agent does not decode its part of the path. A PersistentVolume's name is a DNS subdomain, so that is safe.
+    format!("/api/v1/nodes/{}/proxy/deleted-volumes/{}", segment(node), text(&volume["metadata"]["name"]))
 }
 
 #[cfg(test)]
