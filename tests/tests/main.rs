@@ -36,6 +36,7 @@ mod local_network;
 mod metrics;
 mod migrate;
 mod migrate_follow;
+mod namespace_restore;
 mod operations;
 mod outside;
 mod paths;

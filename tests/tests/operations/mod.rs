@@ -16,6 +16,7 @@ mod local;
 mod manual;
 mod membership;
 mod model;
+mod namespaces;
 mod progress;
 mod rotation;
 mod s3;
