@@ -1,6 +1,6 @@
 //! The cluster format, which determines the stored state that servers may use. It rises only when all of them support
 //! the new one, and an operator or a timeout has confirmed the upgrade. Until then, the older release can be
-//! reinstalled.
+//! reinstalled. [`rollout`] installs a release on all machines.
 //!
 //! | format | adds |
 //! |---|---|
@@ -8,6 +8,7 @@
 //! | 2 | rotated keys, revoked users, witnesses |
 
 pub mod plan;
+pub mod rollout;
 #[cfg(test)]
 mod simulation;
 
@@ -43,6 +44,7 @@ pub async fn confirm(parts: &Parts) -> Result<bool, Status> {
             "these servers are down or run an older release: {names}; upgrade or remove them"
         )));
     }
+    rollout::require_no_trial(parts).await?;
     parts.shared.put(FORMAT_KEY, FORMAT.to_string()).await.map_err(no_quorum)?;
     tracing::info!(format = FORMAT, "the upgrade is confirmed");
     Ok(true)
