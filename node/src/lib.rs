@@ -57,6 +57,7 @@ pub mod shutdown;
 pub mod streams;
 #[doc(hidden)]
 pub mod tree;
+mod upgrade_hook;
 pub mod usage;
 pub mod volumes;
 
@@ -95,6 +96,8 @@ pub use pintle_dataplane::dns;
 #[doc(hidden)]
 pub use readiness::API_READY_PATH;
 pub use run_dir::forget_secrets;
+#[doc(hidden)]
+pub use upgrade_hook::{AgentLink, UpgradeHook};
 
 use agent::history::HistoryGate;
 use agent::{Agent, Chosen};

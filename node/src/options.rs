@@ -14,6 +14,7 @@ use crate::credential_providers::CredentialProviders;
 use crate::fencing_gate::FencingGate;
 use crate::pod_spec::sysctls::Allowed;
 use crate::shutdown::{Periods, Shutdown};
+use crate::upgrade_hook::UpgradeHook;
 use crate::{limits, pressure_signals, run_dir};
 
 /// How the servers are authenticated on first contact.
@@ -181,6 +182,8 @@ pub struct NodeOptions {
     pub watchdog_device: PathBuf,
     /// Lets the process disarm fencing before it exits.
     pub fencing: FencingGate,
+    /// Lets the process take part in upgrades over this agent's connection.
+    pub upgrade: UpgradeHook,
 }
 
 impl NodeOptions {
@@ -232,6 +235,7 @@ impl NodeOptions {
             pod_mtu: None,
             watchdog_device: WATCHDOG_DEVICE.into(),
             fencing: FencingGate::default(),
+            upgrade: UpgradeHook::default(),
         }
     }
 

@@ -178,6 +178,7 @@ impl Agent {
         self.start_network(&views, &mut network).await;
         self.start_plugins(&views.nodes).await;
         context.send_replace(Some(self.start_pods(&views, restored.config_maps, restored.secrets, &network).await));
+        self.options.upgrade.publish(&self.options.node_name, &self.client, &views.nodes, &self.readiness);
         self.follow_range(&views.nodes, network).await;
     }
 

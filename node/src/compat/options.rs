@@ -189,6 +189,7 @@ impl AgentOptions {
             pod_mtu: None,
             watchdog_device: crate::options::WATCHDOG_DEVICE.into(),
             fencing: Default::default(),
+            upgrade: Default::default(),
             dataplane_arguments: None,
         }
     }

@@ -105,6 +105,11 @@ async fn terminate_all(run_dir: &Path) -> io::Result<()> {
     join_all(exits).await.into_iter().collect()
 }
 
+/// Internal. Whether this agent's dataplane process is down, or is still that of an earlier agent's executable.
+pub fn is_awaited() -> bool {
+    supervisor::IS_AWAITED.load(std::sync::atomic::Ordering::Relaxed)
+}
+
 /// Returns the metrics of Ingress and DNS in Prometheus's text format; none if their process does not respond.
 pub(crate) async fn metrics() -> String {
     let serving = supervisor::SERVING.lock().clone();

@@ -9,6 +9,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use k8s_openapi::api::core::v1::ObjectReference;
 use parking_lot::Mutex;
@@ -36,6 +37,9 @@ const COMPONENT: &str = "dataplane";
 /// The process that serves, or served last. A static, like the agent's other sources of metrics.
 pub(super) static SERVING: Mutex<Option<Generation>> = Mutex::new(None);
 
+/// Whether the agent waits for a process of its own executable and configuration to serve.
+pub(super) static IS_AWAITED: AtomicBool = AtomicBool::new(false);
+
 /// How to run dataplane processes, and where to report their failures.
 pub(crate) struct Supervision {
     /// The arguments of this executable that precede the path of the process's socket.
@@ -58,6 +62,7 @@ pub(super) struct Supervisor {
 impl Supervisor {
     /// Runs until dropped, which leaves the processes running.
     pub(super) async fn run(self) {
+        IS_AWAITED.store(true, Ordering::Relaxed);
         let mut serving = self.adopt().await.unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot look for a running dataplane process");
             None
@@ -83,6 +88,7 @@ impl Supervisor {
                     serving = Some(successor);
                 }
                 Err(reason) => {
+                    IS_AWAITED.store(true, Ordering::Relaxed);
                     self.report.send_replace(None);
                     self.warn("DataplaneRestarted", format!("restarting the process for Ingress and DNS: {reason}"));
                     if since.elapsed() > limits::STABLE {
@@ -146,8 +152,10 @@ impl Supervisor {
     /// Returns a successor that serves. Never resolves for a process with this agent's executable and configuration.
     async fn replace_if_outdated(&self, link: &Link) -> Arc<Link> {
         let own = self.fingerprint().await.ok();
+        IS_AWAITED.store(false, Ordering::Relaxed);
         until(link.status.subscribe(), |status| status.as_ref().map(|status| &status.fingerprint) != own.as_ref())
             .await;
+        IS_AWAITED.store(true, Ordering::Relaxed);
 
         // The running process knows more than a checkpoint.
         tracing::info!("the dataplane process is outdated, and is replaced once a server has confirmed the caches");
