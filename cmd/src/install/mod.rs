@@ -14,6 +14,7 @@ pub(crate) mod status;
 mod steps;
 mod systemd;
 pub(crate) mod uninstall;
+pub(crate) mod upgrade;
 
 use std::fs::File;
 use std::io::ErrorKind;

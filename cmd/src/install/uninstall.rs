@@ -28,6 +28,7 @@ pub(crate) struct UninstallArgs {
 pub(crate) async fn run(args: UninstallArgs) -> Result<()> {
     super::require_root("uninstall")?;
     let _lock = super::lock()?;
+    super::upgrade::require_no_trial()?;
     let installed = Installation::read()?;
     let progress = Progress::new(Output::Text);
 
@@ -96,6 +97,7 @@ fn delete_data(installed: &Installation) -> Result<Vec<PathBuf>> {
     for directory in &defaults {
         delete_directory(directory).with_context(|| format!("delete {}", directory.display()))?;
     }
+    super::upgrade::delete_state()?;
     let shared = config_path(pintle_cluster::bundle::FILES_DIR);
     delete_directory(&shared).with_context(|| format!("delete {}", shared.display()))?;
     for name in [JOIN_TOKEN, ADMIN_KUBECONFIG, AGENT_CONFIG, SERVER_CONFIG, "server.yaml.old", crate::address::RECORD] {
