@@ -69,7 +69,7 @@ impl Coordinator {
 
         let history =
             history::own(&view, &self.parts.raft).map(|own| History { id: own.id, branch: view.branch.clone() });
-        Ok(CheckedStatus { cluster, findings, disabled, history, foreign, unrecorded })
+        Ok(CheckedStatus { cluster, findings, disabled, history, foreign, unrecorded, upgrade: None, restorable: None })
     }
 
     /// Returns the cluster's status. Needs no quorum.

@@ -133,7 +133,7 @@ enum Command {
     Renew(admin::user::RenewArgs),
     /// Replace the CA, the service account key or the encryption key while the cluster runs
     Rotate(admin::rotate::RotateArgs),
-    /// Confirm an upgrade; until then it can be rolled back
+    /// Install a package on all servers and nodes, or confirm an upgrade
     #[command(subcommand)]
     Upgrade(admin::upgrade::UpgradeCommand),
     /// Collect logs and state for a bug report, without secrets
@@ -346,7 +346,12 @@ fn run(cli: Cli) -> Result<()> {
     // These commands must not die halfway because a server or the container runtime closes a connection.
     let installer = matches!(
         cli.command,
-        Command::Install(_) | Command::Uninstall(_) | Command::Join(_) | Command::Restore(_) | Command::Rotate(_)
+        Command::Install(_)
+            | Command::Uninstall(_)
+            | Command::Join(_)
+            | Command::Restore(_)
+            | Command::Rotate(_)
+            | Command::Upgrade(_)
     );
     if !daemon && !balancer && !bench && !relay && !installer {
         signals::restore_sigpipe();

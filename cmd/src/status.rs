@@ -176,6 +176,7 @@ fn by_kubeconfig(mut checked: CheckedStatus, output: Format) -> Result<()> {
     let document = serde_json::json!({
         "healthy": healthy, "problems": findings.problems, "warnings": findings.warnings, "cluster": status,
         "history": checked.history.as_ref().map(report::history_document), "foreign": checked.foreign,
+        "upgrade": checked.upgrade, "restorable": checked.restorable,
     });
     output.print(&document, || {
         println!("{up}/{} servers up, {leads}.", voters().count());

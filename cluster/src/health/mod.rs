@@ -47,6 +47,12 @@ pub struct CheckedStatus {
     /// The servers that cannot record their membership outside their data directory.
     #[serde(default)]
     pub unrecorded: Vec<String>,
+    /// A sentence about an upgrade that runs or has stopped.
+    #[serde(default)]
+    pub upgrade: Option<String>,
+    /// What the backups can restore.
+    #[serde(default)]
+    pub restorable: Option<crate::backup::restorable::Restorable>,
 }
 
 /// Observes this server's Raft. Cheap to clone.

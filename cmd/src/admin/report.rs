@@ -56,6 +56,9 @@ pub(crate) fn print_details(checked: &CheckedStatus) {
     if let Some(key) = cluster.unfinished_rotation {
         println!("A key rotation is unfinished, and the old key may still be in use. Finish it: pintle rotate {key}");
     }
+    if let Some(upgrade) = &checked.upgrade {
+        println!("{}", plain(upgrade));
+    }
     if cluster.is_upgrade_unconfirmed {
         println!("The last upgrade can still be undone. When all servers run it: pintle upgrade confirm");
     }

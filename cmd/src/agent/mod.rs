@@ -33,6 +33,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::cni_dir::CONFLIST;
 use self::registration::CloudProvider;
 use crate::address::{self, Installed, Role};
+use crate::install::upgrade::follower;
 use crate::networks::{self, NodeAddresses};
 use crate::units::{self, Amount};
 
@@ -72,6 +73,8 @@ pub async fn run(args: AgentArgs, log_flags: Vec<String>) -> Result<()> {
             options.data_dir = options.data_dir.join(&name);
         }
         options.node_name = name;
+        options.upgrade = pintle_node::UpgradeHook::default();
+        follower::start_for_agent(options.upgrade.clone(), options.data_dir.clone(), &group);
         pintle_node::run_agent(options, &group)
     });
     futures::future::try_join_all(nodes).await?;

@@ -232,6 +232,7 @@ async fn run_member(
         follower::start(&parts, users, &server);
         record::start_publishing(&parts, &server);
         upgrade::start(&parts, &server);
+        crate::install::upgrade::follower::start_for_server(&parts, &server);
         anyhow::Ok(())
     };
     let mut end = std::pin::pin!(member::run_to_end(

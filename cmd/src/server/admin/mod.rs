@@ -1,12 +1,13 @@
 //! The routes of the administration API, on the API's port. [`pintle_common::wire`] lists them.
 //!
 //! Invariant: every request passes [`access`], which by default only `cluster-admin` does. The exceptions are
-//! a join, which a server's token authorizes, and the CA certificates, which are public.
+//! a join, which a server's token authorizes, the CA certificates, which are public, and [`rollouts`], which is stricter.
 
 mod access;
 mod backups;
 mod kubeadm;
 mod members;
+mod rollouts;
 mod tokens;
 mod users;
 
@@ -84,6 +85,10 @@ impl Routes {
             _ => (path, None),
         };
 
+        if rollouts::owns(collection) {
+            return self.serve_rollout(&user, info, (head.method.as_str(), collection, name), body).await;
+        }
+
         let route = (head.method.as_str(), collection, name);
         let authorized = self.authorize(&user, info, collection, name);
         match route {
@@ -95,7 +100,7 @@ impl Routes {
         }
 
         match route {
-            ("GET", "", None) => json(self.coordinator.checked_status().await?),
+            ("GET", "", None) => json(self.status_with_rollout().await?),
             ("DELETE", admin_api::MEMBERS, Some(name)) => json(self.coordinator.remove_member(name).await?),
             ("PUT", admin_api::SETTINGS, None) => json(self.change_settings(decode(body).await?).await?),
             ("POST", admin_api::TOKENS, None) => json(self.create_token(decode(body).await?).await?),

@@ -100,7 +100,7 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
         "blocking history tree
          credential_providers evictions metrics readiness retained_logs run_dir
          limits pod_spec
-         container_logs fencing_gate plugins pressure_signals program shutdown
+         container_logs fencing_gate plugins pressure_signals program shutdown upgrade_hook
          devices dra images nft options
          join runtime
          cgroups containerd network
@@ -130,7 +130,8 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
          parts
          membership::record history
          coordinator record
-         upgrade::plan upgrade
+         upgrade::rollout::limits upgrade::rollout::wire upgrade::rollout::machine upgrade::rollout::plan
+         upgrade::rollout upgrade::plan upgrade
          rotation::plan rotation::keys rotation::follower rotation::nodes rotation::objects rotation
          membership::plan membership::changes membership::discovery membership::removal membership
          restore::plan restore::history restore::snapshot restore::replica restore::point_in_time restore::rotation
