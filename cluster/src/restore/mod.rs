@@ -3,8 +3,8 @@
 //! `pintle restore` puts that state in place of a stopped server's data, with [`crate::data_dir::replace`]. A running
 //! server takes the deleted objects of one namespace from it.
 
-mod lookup;
 pub mod branch;
+mod lookup;
 pub mod namespace;
 mod newest_keys;
 pub mod plan;

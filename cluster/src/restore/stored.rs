@@ -19,11 +19,16 @@ use crate::verify::keys::Keys;
 /// A time up to this far in the future means now: the client's clock may be ahead of the leader's.
 const CLIENT_CLOCK_SKEW: SignedDuration = SignedDuration::from_secs(10);
 
-/// The decrypted values at `time` of the namespace, its objects, and all PersistentVolumes, by store key. A value that
-/// no key decrypts stays as it was stored.
+pub(crate) struct Stored {
+    /// Decrypted, by store key. A value that no key decrypts stays as it was stored.
+    pub values: BTreeMap<Bytes, Bytes>,
+    pub warnings: Vec<String>,
+}
+
+/// The namespace, its objects, and all PersistentVolumes at `time`.
 ///
 /// Unpacks a whole backup into one directory, so the caller runs one restore at a time.
-pub(crate) async fn namespace_at(parts: &Parts, namespace: &str, time: Timestamp) -> Result<BTreeMap<Bytes, Bytes>> {
+pub(crate) async fn namespace_at(parts: &Parts, namespace: &str, time: Timestamp) -> Result<Stored> {
     let scratch = Scratch::new(parts.settings.data_dir.join("restore"))?;
     let moment = flush_until(parts, time).await?;
     let (mut recovery, unlisted) = open(parts, &scratch).await?;
@@ -41,13 +46,7 @@ pub(crate) async fn namespace_at(parts: &Parts, namespace: &str, time: Timestamp
         Err(error) if unlisted.is_empty() => return Err(error),
         Err(error) => bail!("{error:#}. Some copies were not searched: {}", unlisted.join("; ")),
     };
-    // The report has no place for a doubt about all of its objects.
-    if let Some(warning) = found.warnings.first() {
-        tracing::warn!(namespace, warning, "a namespace is restored from doubtful backups");
-    }
-    for warning in recovery.damage_warnings() {
-        tracing::warn!(warning, "a backup file is damaged");
-    }
+    let warnings = [recovery.damage_warnings(), found.warnings].concat();
 
     let (snapshot, owned) = (recovery.base_path(), namespace.to_owned());
     let mut stored = blocking(move || {
@@ -69,7 +68,7 @@ pub(crate) async fn namespace_at(parts: &Parts, namespace: &str, time: Timestamp
         let plain = keys.decrypt(&key, &value).await.unwrap_or(value);
         values.insert(key, plain);
     }
-    Ok(values)
+    Ok(Stored { values, warnings })
 }
 
 /// Every value that was written to one of `keys` after `time`, decrypted and in the order of revisions. A few earlier

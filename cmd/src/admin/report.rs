@@ -46,6 +46,9 @@ pub(crate) fn print_details(checked: &CheckedStatus) {
     if let Some(history) = &checked.history {
         println!("{}", history_line(history));
     }
+    for line in checked.restorable.iter().flat_map(|restorable| restorable.describe()) {
+        println!("{line}");
+    }
     for name in checked.unrecorded.iter().map(|name| plain(name)) {
         println!("{name} cannot write to its pki-dir, so it would not notice a lost data directory; see its log.");
     }

@@ -10,7 +10,7 @@ use pintle_cluster::view::{Branch, History};
 use pintle_common::admin_api::BackupEntry;
 use pintle_common::exit::{self, Exit};
 use pintle_common::output::Format;
-use pintle_common::progress::{self, megabytes};
+use pintle_common::progress::{Output, Progress, megabytes};
 
 use super::source::SourceArgs;
 use crate::admin;
@@ -25,7 +25,11 @@ pub(super) async fn of_source(location: &str, reading: &SourceArgs) -> Result<Li
     };
 
     let mut copies = Copies::default();
-    let errors = progress::during("listing", copies.add(vec![Location::Target(target)])).await;
+    let progress = Progress::new(Output::Text);
+    let step = progress.begin("catalogue");
+    let errors = progress.during(&step, copies.add(vec![Location::Target(target)])).await;
+    progress.clear();
+
     let errors = errors.iter().map(|error| format!("{error:#}")).collect();
     Ok(recover::listing(copies, errors, secret).await)
 }

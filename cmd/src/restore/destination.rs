@@ -11,13 +11,14 @@ use jiff::Timestamp;
 use nix::fcntl::Flock;
 use pintle_backup::Target;
 use pintle_base::clock;
+use pintle_cluster::backup::listing;
 use pintle_cluster::blocking::blocking;
 use pintle_cluster::bundle::Bundle;
 use pintle_cluster::data_dir::{self, Scratch, Stamp};
 use pintle_cluster::restore::branch::{self, Changes};
 use pintle_cluster::restore::snapshot::Contents;
 use pintle_cluster::restore::takeover::OldCluster;
-use pintle_cluster::restore::{history, plan, replica, snapshot};
+use pintle_cluster::restore::{plan, replica, snapshot};
 use pintle_cluster::roster;
 use pintle_cluster::view::Branch;
 use pintle_common::config::MemberConfig;
@@ -432,7 +433,7 @@ impl<'a> Destination<'a> {
     async fn highest_recorded_revision(&self, config: &ServerConfig, source: Option<Target>) -> i64 {
         let mut highest = 0;
         for target in source.into_iter().chain([backup::local_target(config)]) {
-            match history::highest_revision(&target).await {
+            match listing::highest_revision(&target).await {
                 Ok(revision) => highest = highest.max(revision),
                 Err(error) => self.progress.note(&format!("warning: {error:#}")),
             }

@@ -6,8 +6,8 @@ pub(crate) mod export;
 pub(crate) mod import;
 mod mode;
 mod namespace;
-mod protections;
 mod new_keys;
+mod protections;
 mod rehearsal;
 
 use std::path::PathBuf;

@@ -5,7 +5,8 @@ use pintle_tests::{pintle, root};
 use crate::operations::servers::{Servers, address, now};
 
 /// In an order in which no page undoes what a later one needs.
-const PAGES: [&str; 7] = ["backup", "restore", "users", "rotation", "upgrading", "keys", "members"];
+const PAGES: [&str; 8] =
+    ["backup", "restore", "restore-namespace", "users", "rotation", "upgrading", "keys", "members"];
 const PROGRAMS: [&str; 3] = ["pintle ", "cd ", "openssl "];
 
 /// The commands in the code blocks of a page, without their comments.
@@ -35,6 +36,7 @@ fn the_commands_of_the_manual_work() {
         ("pintle renew", "pintle renew --directory a".to_owned()),
         ("/etc/pintle", "a".to_owned()),
         ("--to 10m", format!("--to {}", now())),
+        ("2026-12-27T10:15:00Z", now()),
         ("service-account-key", "service-account-key --grace 0".to_owned()),
     ];
     let prelude =

@@ -31,7 +31,8 @@ impl Moment {
         let mut unreadable = Vec::new();
         let mut volumes = BTreeMap::new();
         let mut followed = BTreeSet::new();
-        for (key, value) in stored::namespace_at(parts, namespace, time).await? {
+        let stored::Stored { values, mut warnings } = stored::namespace_at(parts, namespace, time).await?;
+        for (key, value) in values {
             let Some(((group, resource), (_, local))) = keys::resource(&key).zip(keys::split(&key)) else { continue };
             let name = local.rsplit('/').next().unwrap_or(local).to_owned();
 
@@ -57,7 +58,6 @@ impl Moment {
             "namespace {namespace} was already being deleted at {time:.0}; choose an earlier time"
         );
 
-        let mut warnings = Vec::new();
         if !own.object["metadata"]["annotations"][plan::RESTORING_TO].is_null() {
             warnings.push(format!("another restore was unfinished at {time:.0}, so that time may lack objects"));
         }

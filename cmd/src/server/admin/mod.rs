@@ -30,6 +30,7 @@ use pintle_base::clock;
 use pintle_base::task::Group;
 use pintle_cluster::backup::restorable;
 use pintle_cluster::coordinator::Coordinator;
+use pintle_cluster::health::CheckedStatus;
 use pintle_cluster::parts::Parts;
 use pintle_cluster::upgrade;
 use pintle_common::admin_api::{self, JobOutcome};
@@ -100,7 +101,7 @@ impl Routes {
         }
 
         match route {
-            ("GET", "", None) => json(self.status_with_rollout().await?),
+            ("GET", "", None) => json(self.status().await?),
             ("DELETE", admin_api::MEMBERS, Some(name)) => json(self.coordinator.remove_member(name).await?),
             ("PUT", admin_api::SETTINGS, None) => json(self.change_settings(decode(body).await?).await?),
             ("POST", admin_api::TOKENS, None) => json(self.create_token(decode(body).await?).await?),
@@ -120,6 +121,11 @@ impl Routes {
             ("POST", admin_api::UPGRADE, None) => json(upgrade::confirm(self.parts()).await?),
             _ => Err(Status::no_such_path()),
         }
+    }
+
+    async fn status(&self) -> Result<CheckedStatus, Status> {
+        let (status, restorable) = tokio::join!(self.status_with_rollout(), self.restorable());
+        Ok(CheckedStatus { restorable: Some(restorable), ..status? })
     }
 
     /// Runs `work` to completion, even if the client disconnects. The response begins at once, so that no request

@@ -56,7 +56,7 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
     ),
     (
         "apiserver",
-        "limits memory skew config_file types fair_queue cpu_queue protocol webhook hooks
+        "limits isolation memory skew config_file types fair_queue cpu_queue protocol webhook hooks
          storage::keys storage::encryption storage::transaction storage::watch_cache storage::lister storage
          auth::audit auth::tokens auth::authz auth::authn auth
          config registry admission
@@ -117,7 +117,7 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
     ),
     (
         "cluster",
-        "blocking bundle errors identity limits member settings
+        "blocking bundle errors identity limits member roster settings
          data_dir verify::keys verify::objects
          repair view
          shared
@@ -134,7 +134,8 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
          upgrade::rollout upgrade::plan upgrade
          rotation::plan rotation::keys rotation::follower rotation::nodes rotation::objects rotation
          membership::plan membership::changes membership::discovery membership::removal membership
-         restore::plan restore::history restore::snapshot restore::replica restore::point_in_time restore::rotation
+         restore::plan restore::snapshot restore::replica restore::rotation restore::revocations restore::replay
+         restore::lookup restore::newest_keys restore::recover restore::branch restore::takeover::plan restore::takeover
          restore::stored restore::namespace::plan restore::namespace restore",
     ),
 ];
