@@ -78,6 +78,8 @@ pub(crate) const RECORDING_LAG: Duration = Duration::from_secs(8);
 pub(crate) const LAST_SEGMENT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a server compares its keys and settings with its last key record, beside before each segment.
 pub(crate) const KEY_RECORD_INTERVAL: Duration = Duration::from_secs(10);
+/// How long the revocation of a user waits for its key record to reach the bucket.
+pub(crate) const REVOCATION_UPLOAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Segments that are uploaded or read at the same time.
 pub(crate) const PARALLEL_SEGMENTS: usize = 8;
 /// The largest backup that is held in memory on its way to the bucket or a client, when the backup directory fails.

@@ -71,6 +71,8 @@ pub enum DamageKind {
     Missing,
     /// The location does not respond, or refuses. Nothing is known about the file.
     Unavailable,
+    /// This machine has no room for the download.
+    NoSpace,
 }
 
 impl DamageKind {
@@ -78,6 +80,7 @@ impl DamageKind {
         match error.kind() {
             _ if error.raw_os_error() == Some(libc::EIO) => Self::Corrupt,
             ErrorKind::NotFound => Self::Missing,
+            ErrorKind::StorageFull => Self::NoSpace,
             _ => Self::Unavailable,
         }
     }

@@ -49,8 +49,8 @@ pub struct Backups {
     /// A backup that the directory could not take, until its client has downloaded it.
     pub(super) in_memory: Mutex<Option<(BackupName, MemoryFile)>>,
 
-    /// The hash of the last key record, once it is known. Held while one is written.
-    pub(super) shipped_keys: tokio::sync::Mutex<Option<[u8; 32]>>,
+    /// The payload of the last key record, once it is known. Held while one is written.
+    pub(super) shipped_keys: tokio::sync::Mutex<Option<bytes::Bytes>>,
     /// The end of this process's segments.
     pub(super) recorded: watch::Sender<Recorded>,
     /// Set to a revision, it closes the segment that reaches it.

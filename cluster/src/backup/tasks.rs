@@ -20,6 +20,13 @@ impl Backups {
         let member = Member { origin, raft, identity };
         self.member.send_replace(Some(member.clone()));
 
+        if self.owner.is_server() {
+            let (backups, member) = (Arc::clone(self), member.clone());
+            self.group.spawn_until_stopped("backup-keys", async move {
+                backups.adjust_clock(&member).await;
+                backups.run_key_records().await;
+            });
+        }
         if self.settings.is_scheduled() {
             self.group.spawn_until_stopped("backup-schedule", Arc::clone(self).run_schedule(member));
         }
@@ -30,9 +37,6 @@ impl Backups {
 
     async fn run_schedule(self: Arc<Self>, member: Member) {
         self.adjust_clock(&member).await;
-        if self.owner.is_server() {
-            self.group.spawn_until_stopped("backup-keys", Arc::clone(&self).run_key_records());
-        }
 
         let is_recording = !self.settings.history.is_zero();
         if is_recording {

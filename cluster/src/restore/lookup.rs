@@ -34,6 +34,8 @@ pub struct Recovery<'a> {
     /// Chooses among histories that ran at the same time.
     pub history: Option<HistoryId>,
     pub progress: Option<&'a Progress>,
+    /// Whether `history` only follows from a named file, and is not the operator's choice.
+    pub(super) has_named_file: bool,
     pub(super) secret: Secret,
     pub(super) scratch: &'a Scratch,
     pub(super) scan: Scan,
@@ -68,7 +70,17 @@ pub(super) struct Found {
 impl<'a> Recovery<'a> {
     pub fn new(copies: Copies, cluster: u32, secret: Secret, scratch: &'a Scratch) -> Self {
         let scan = pintle_store::snapshot::scan;
-        Self { copies, cluster, history: None, progress: None, secret, scratch, scan, unpacked: None }
+        Self {
+            copies,
+            cluster,
+            history: None,
+            progress: None,
+            has_named_file: false,
+            secret,
+            scratch,
+            scan,
+            unpacked: None,
+        }
     }
 
     /// Adds a backup under any name, whose cluster and history are then the ones that are read.
@@ -84,6 +96,7 @@ impl<'a> Recovery<'a> {
         let name = named.unwrap_or_else(|| BackupName::new(manifest.taken, Kind::Manual, origin));
 
         self.cluster = manifest.cluster;
+        self.has_named_file = true;
         self.copies.insert(Location::File(path.to_owned()), vec![(FileName::Backup(name.clone()), 0)]);
         self.copies.correct_revision(name.clone(), revision);
         self.history = self.copies.catalogue(self.cluster).history_of(&name);
@@ -100,14 +113,15 @@ impl<'a> Recovery<'a> {
         self.copies.catalogue(self.cluster).plan(moment, history).map_err(|refusal| self.explain(&refusal, moment))
     }
 
-    /// Unpacks the moment's backup, and collects the later changes of the keys that are wanted.
+    /// Unpacks the moment's backup, and collects the later changes of the keys that are wanted. `hoped` is the plan
+    /// from before any file was read.
     pub(super) async fn find(
         &mut self,
+        hoped: &Plan,
         moment: Moment,
         history: Option<HistoryId>,
         is_wanted: KeyFilter<'_>,
     ) -> Result<Found> {
-        let hoped = self.plan(moment, history)?;
         let mut found = loop {
             let plan = self.plan(moment, history)?;
             let Ok(base) = self.open(&plan.base.name).await? else { continue };
@@ -122,6 +136,10 @@ impl<'a> Recovery<'a> {
 
         let is_behind = found.point.history != hoped.history || found.point.revision < hoped.revision;
         if moment == Moment::Latest && is_behind && !self.copies.damage().is_empty() {
+            if found.point.history != hoped.history {
+                let refusal = Refusal::NewestHistoryLost { newest: hoped.history, older: found.point.history };
+                return Err(self.explain(&refusal, moment));
+            }
             // The later changes may well exist, so their loss is not accepted.
             let mut unavailable = self.copies.damage().iter().filter(|it| it.kind == DamageKind::Unavailable);
             if let Some(damage) = unavailable.find(|damage| self.copies.holders(&damage.name).is_empty()) {
@@ -192,6 +210,9 @@ impl<'a> Recovery<'a> {
         let report = |bytes| step.iter().for_each(|(progress, step)| progress.waiting(step, &megabytes(bytes)));
         let path = match holder.fetch(name, &download, &report).await {
             Ok(path) => path,
+            Err(damage) if damage.kind == DamageKind::NoSpace => {
+                return Err(anyhow!("download {name} to {}: {}", download.display(), damage.reason));
+            }
             Err(damage) => return Ok(Err(damage)),
         };
         if let Some((progress, step)) = step {
@@ -253,6 +274,13 @@ impl<'a> Recovery<'a> {
                     ids.join(" and ")
                 );
                 return exit::with(Exit::Conflict, text);
+            }
+            (Refusal::NewestHistoryLost { newest, older }, _) => {
+                let cause = lost.next_back().map(|damage| format!(" ({damage})")).unwrap_or_default();
+                format!(
+                    "the newest history, {newest}, has no intact backup here{cause}. Repeat the restore that began it, \
+                     or take the end of the history that it replaced with `--history {older}`"
+                )
             }
             (Refusal::Uncovered { before, after }, Moment::At(time)) => {
                 let cause = lost.next_back().map(|damage| format!(" ({damage})")).unwrap_or_default();

@@ -29,53 +29,72 @@ pub struct NewestKeys {
     /// By user, the Unix milliseconds up to which their certificates are revoked.
     pub revoked: BTreeMap<String, u64>,
     pub rotation: Option<Rotation>,
-}
-
-impl NewestKeys {
-    /// Adds what another target knows. The settings stay, and so do the keys, which a restore installs from its source.
-    pub fn include(&mut self, mut other: Self) {
-        self.revoke(&other.revoked);
-        self.rotation = self.rotation.take().into_iter().chain(other.rotation).max_by_key(|it| it.serial);
-        other.bundles.append(&mut self.bundles);
-        self.bundles = other.bundles;
-    }
-
-    fn revoke(&mut self, revoked: &BTreeMap<String, u64>) {
-        for (user, until) in revoked {
-            let known = self.revoked.entry(user.clone()).or_default();
-            *known = (*known).max(*until);
-        }
-    }
+    sources: Vec<Source>,
+    /// The bundle of the restored backup, and its revision.
+    base: Option<(Bundle, i64)>,
 }
 
 /// A record, and the server and revision at which it held.
 pub(super) struct Source {
-    pub server: String,
-    pub revision: i64,
-    pub record: KeyRecord,
+    server: String,
+    revision: i64,
+    record: KeyRecord,
+    /// Of a history that ran beside the one that the operator has chosen. Only its revocations count.
+    is_rival: bool,
+}
+
+impl NewestKeys {
+    pub(super) fn new(mut sources: Vec<Source>, base: Option<(Bundle, i64)>) -> Self {
+        sources.sort_by_key(|source| source.revision);
+
+        let mut revoked: BTreeMap<String, u64> = BTreeMap::new();
+        for (user, until) in sources.iter().flat_map(|source| &source.record.revoked) {
+            let known = revoked.entry(user.clone()).or_default();
+            *known = (*known).max(*until);
+        }
+
+        let own: Vec<&Source> = sources.iter().filter(|source| !source.is_rival).collect();
+        let rotation = own.iter().filter_map(|source| source.record.rotation.clone()).max_by_key(|it| it.serial);
+        let bundles = bundles(&own, base.as_ref());
+        Self { bundles, revoked, rotation, sources, base }
+    }
+
+    /// Adds what another target knows.
+    pub fn include(&mut self, mut other: Self) {
+        other.sources.append(&mut self.sources);
+        *self = Self::new(other.sources, self.base.take());
+    }
+
+    /// Whether anything but the restored backup itself has told of keys and revocations.
+    pub fn knows_more_than_base(&self) -> bool {
+        let base_revision = self.base.as_ref().map(|(_, revision)| *revision);
+        self.sources.iter().any(|source| Some(source.revision) != base_revision)
+    }
 }
 
 impl Recovery<'_> {
-    /// Reads all key records, except those of histories that ran beside `history`. Returns them with any warning.
+    /// Reads all key records. Returns them with any warning.
     ///
     /// This may unpack another backup, so it precedes the lookup of the moment.
-    pub(super) async fn key_sources(&mut self, history: Option<HistoryId>) -> (Vec<Source>, Option<String>) {
-        let rivals = history.map(|id| self.copies.catalogue(self.cluster).rivals(id)).unwrap_or_default();
-        let mut names = key_names(&self.copies, self.cluster);
-        names.retain(|name| !name.origin.history.is_some_and(|id| rivals.contains(&HistoryId(id))));
+    pub(super) async fn key_sources(&mut self) -> (Vec<Source>, Option<String>) {
+        let chosen = self.history.filter(|_| !self.has_named_file);
+        let rivals = chosen.map(|id| self.copies.catalogue(self.cluster).rivals(id)).unwrap_or_default();
+        let names = key_names(&self.copies, self.cluster);
+        let records = read_key_records(&mut self.copies, &self.secret, &names).await;
+        let is_complete = records.iter().all(Option::is_some) && self.has_current_records(&names);
 
         let mut sources = Vec::new();
-        let records = read_key_records(&mut self.copies, &self.secret, &names).await;
-        let is_complete = !records.is_empty() && records.iter().all(Option::is_some);
         for (name, record) in names.into_iter().zip(records) {
-            sources.extend(record.map(|record| Source { server: name.origin.server, revision: name.revision, record }));
+            let is_rival = name.origin.history.is_some_and(|id| rivals.contains(&HistoryId(id)));
+            let Some(record) = record else { continue };
+            sources.push(Source { server: name.origin.server, revision: name.revision, record, is_rival });
         }
-        if is_complete && !self.has_older_release_written_last() {
+        if is_complete {
             return (sources, None);
         }
 
         // The latest state has the same facts, at a higher cost.
-        let history = history.filter(|_| !rivals.is_empty());
+        let history = chosen.filter(|_| !rivals.is_empty());
         match self.read_latest_state(history).await {
             Ok(source) => {
                 sources.extend(source);
@@ -88,15 +107,19 @@ impl Recovery<'_> {
         }
     }
 
-    /// Releases up to `98433dc5` write no key records, also after a rollback.
-    fn has_older_release_written_last(&self) -> bool {
+    /// Whether the server that wrote last also keeps records. Releases up to `98433dc5` do not, also after a rollback,
+    /// and without recorded changes there is only a backup to read.
+    fn has_current_records(&self, records: &[KeysName]) -> bool {
         let written = |name: &FileName| match name {
-            FileName::Backup(backup) if backup.kind != Kind::Upgrade => Some((backup.time, backup.origin.history)),
-            FileName::Segment(segment) => Some((segment.time, segment.origin.history)),
+            FileName::Backup(backup) if backup.kind != Kind::Upgrade => Some(backup.time),
+            FileName::Segment(segment) => Some(segment.time),
             _ => None,
         };
-        let last = self.copies.names(self.cluster).into_iter().filter_map(written).max();
-        last.is_some_and(|(_, history)| history.is_none())
+        match self.copies.names(self.cluster).into_iter().max_by_key(|name| written(name)) {
+            Some(FileName::Segment(last)) => records.iter().any(|name| name.origin == last.origin),
+            Some(FileName::Backup(_)) => false,
+            Some(FileName::Keys(_)) | None => true,
+        }
     }
 
     /// `None` for a standalone store.
@@ -104,8 +127,15 @@ impl Recovery<'_> {
         if self.unpacked.as_ref().is_some_and(|unpacked| unpacked.manifest.bundle.is_none()) {
             return Ok(None);
         }
+        let hoped = self.plan(Moment::Latest, history)?;
+        if let Ok(base) = self.open(&hoped.base.name).await?
+            && base.manifest.bundle.is_none()
+        {
+            return Ok(None);
+        }
+
         let is_shared = |key: &[u8]| key.starts_with(shared::PREFIX.as_bytes());
-        let found = self.find(Moment::Latest, history, &is_shared).await?;
+        let found = self.find(&hoped, Moment::Latest, history, &is_shared).await?;
         let Some(bundle) = found.base.manifest.bundle else { return Ok(None) };
 
         let (snapshot, scan) = (self.base_path(), self.scan);
@@ -130,7 +160,12 @@ impl Recovery<'_> {
             }
         }
         let record = KeyRecord { bundle, revoked: view.policy.revoked, rotation: view.rotation, branch: view.branch };
-        Ok(Some(Source { server: found.base.name.origin.server, revision: found.base.revision, record }))
+        Ok(Some(Source {
+            server: found.base.name.origin.server,
+            revision: found.base.revision,
+            record,
+            is_rival: false,
+        }))
     }
 }
 
@@ -177,47 +212,41 @@ async fn read_key_records(copies: &mut Copies, secret: &Secret, names: &[KeysNam
     records
 }
 
-/// Combines the key records with the bundle of the `base` backup, which held at `base_revision`. Pure.
-pub(super) fn combine(mut sources: Vec<Source>, base: Option<Bundle>, base_revision: i64) -> NewestKeys {
-    sources.sort_by_key(|source| source.revision);
+/// The bundles of `base` and of `sources`, which are oldest first, and last the one that a restore installs.
+fn bundles(sources: &[&Source], base: Option<&(Bundle, i64)>) -> Vec<Bundle> {
+    let recorded = sources.iter().map(|source| &source.record.bundle);
+    let mut all: Vec<Bundle> = base.map(|(bundle, _)| bundle).into_iter().chain(recorded).cloned().collect();
+    let Some(mut newest) = newest_settings(sources, base).cloned() else { return all };
 
-    let mut newest = NewestKeys::default();
-    for source in &sources {
-        newest.revoke(&source.record.revoked);
+    let keys = all.iter().map(|bundle| &bundle.keys).max_by_key(|keys| keys.keyring.serial);
+    if let Some(keys) = keys.filter(|keys| keys.keyring.serial > newest.keys.keyring.serial) {
+        newest.keys = keys.clone();
     }
-    newest.rotation = sources.iter().filter_map(|source| source.record.rotation.clone()).max_by_key(|it| it.serial);
-
-    // A server that still waits for its restart must not turn encryption off.
-    let mut last_of_server: BTreeMap<&str, usize> = BTreeMap::new();
-    for (index, source) in sources.iter().enumerate() {
-        last_of_server.insert(&source.server, index);
-    }
-    let current = last_of_server.into_values().filter(|index| is_same_history(&sources[*index], sources.last()));
-    let chosen = current.max_by_key(|index| (sources[*index].record.bundle.files.contains_key(ENCRYPTION), *index));
-    let mut settings = chosen.map(|index| sources[index].record.bundle.clone());
-
-    // The records may lack what only a later backup has, because their upload failed or they were deleted.
-    let last_revision = sources.last().map_or(i64::MIN, |source| source.revision);
-    if let Some(base) = &base {
-        let encrypts = |bundle: &Bundle| bundle.files.contains_key(ENCRYPTION);
-        let is_as_safe = settings.as_ref().is_none_or(|recorded| encrypts(base) || !encrypts(recorded));
-        if base_revision > last_revision && is_as_safe {
-            settings = Some(base.clone());
-        }
-    }
-
-    newest.bundles = base.into_iter().chain(sources.into_iter().map(|source| source.record.bundle)).collect();
-    if let Some(mut settings) = settings {
-        let keys = newest.bundles.iter().map(|bundle| &bundle.keys).max_by_key(|keys| keys.keyring.serial);
-        if let Some(keys) = keys.filter(|keys| keys.keyring.serial > settings.keys.keyring.serial) {
-            settings.keys = keys.clone();
-        }
-        newest.bundles.push(settings);
-    }
-    newest
+    all.push(newest);
+    all
 }
 
-/// Each history has the time of its own restore.
-fn is_same_history(source: &Source, other: Option<&Source>) -> bool {
-    other.is_some_and(|other| other.record.branch == source.record.branch)
+/// The last word of any server of the newest history. One that still waits for its restart must not turn encryption
+/// off.
+fn newest_settings<'a>(sources: &[&'a Source], base: Option<&'a (Bundle, i64)>) -> Option<&'a Bundle> {
+    let encrypts = |bundle: &Bundle| bundle.files.contains_key(ENCRYPTION);
+    let Some(last) = sources.last() else { return base.map(|(bundle, _)| bundle) };
+
+    let mut last_of_server: BTreeMap<&str, &Source> = BTreeMap::new();
+    // Each history has the time of its own restore.
+    for source in sources.iter().filter(|source| source.record.branch == last.record.branch) {
+        last_of_server.insert(&source.server, source);
+    }
+    let newest =
+        last_of_server.into_values().max_by_key(|source| (encrypts(&source.record.bundle), source.revision))?;
+
+    // The records may lack what only a later backup has, because their upload failed or they were deleted.
+    match base {
+        Some((bundle, revision))
+            if *revision > last.revision && encrypts(bundle) >= encrypts(&newest.record.bundle) =>
+        {
+            Some(bundle)
+        }
+        _ => Some(&newest.record.bundle),
+    }
 }

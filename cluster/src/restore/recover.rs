@@ -12,6 +12,7 @@ use pintle_common::admin_api::BackupList;
 use super::lookup::Found;
 pub use super::lookup::{Point, Recovery};
 pub use super::newest_keys::NewestKeys;
+use super::newest_keys::Source;
 use super::{newest_keys, replica};
 use crate::backup::catalogue::{HistoryId, Moment};
 use crate::backup::copies::{Copies, Damage, DamageKind};
@@ -65,8 +66,8 @@ impl Recovery<'_> {
         if self.copies.names(self.cluster).is_empty() {
             return (NewestKeys::default(), None);
         }
-        let (sources, warning) = self.key_sources(self.history).await;
-        (newest_keys::combine(sources, None, 0), warning)
+        let (sources, warning) = self.key_sources().await;
+        (NewestKeys::new(sources, None), warning)
     }
 
     pub(super) async fn find_with_keys(
@@ -74,35 +75,49 @@ impl Recovery<'_> {
         wanted: &Wanted,
         is_wanted: super::lookup::KeyFilter<'_>,
     ) -> Result<(Found, NewestKeys)> {
-        let history = match wanted {
-            Wanted::Moment(moment) => Some(self.plan(*moment, self.history)?.history),
-            Wanted::Backup(name) => self.copies.catalogue(self.cluster).history_of(name),
+        let (mut found, (sources, warning)) = match wanted {
+            Wanted::Moment(moment) => {
+                // First, because the search for keys may already find files lost.
+                let hoped = self.plan(*moment, self.history)?;
+                let keys = self.key_sources_with_progress().await;
+                (self.find(&hoped, *moment, self.history, is_wanted).await?, keys)
+            }
+            Wanted::Backup(name) => {
+                let keys = self.key_sources_with_progress().await;
+                (self.find_backup(name).await?, keys)
+            }
         };
 
-        let progress = self.progress.take();
-        let step = progress.map(|progress| (progress, progress.begin("keys")));
-        let (sources, warning) = match &step {
-            Some((progress, step)) => progress.during(step, self.key_sources(history)).await,
-            None => self.key_sources(history).await,
-        };
-        if let Some((progress, step)) = step {
-            progress.done(step, &format!("{} records", sources.len()));
+        if self.has_named_file
+            && matches!(wanted, Wanted::Moment(Moment::Latest))
+            && let Ok(newest) = self.plan(Moment::Latest, None)
+            && newest.history != found.point.history
+        {
+            found.warnings.push(format!(
+                "the cluster was restored after this backup, and ran until {:.0}; for that state, name the directory",
+                newest.time
+            ));
         }
-        self.progress = progress;
-
-        let mut found = match wanted {
-            Wanted::Moment(moment) => self.find(*moment, self.history, is_wanted).await?,
-            Wanted::Backup(name) => self.find_backup(name, history).await?,
-        };
         // A standalone store has no keys that a restore could set back.
         if found.base.manifest.bundle.is_some() {
             found.warnings.extend(warning);
         }
-        let keys = newest_keys::combine(sources, found.base.manifest.bundle.clone(), found.base.revision);
+        let keys = NewestKeys::new(sources, found.base.manifest.bundle.clone().map(|it| (it, found.base.revision)));
         Ok((found, keys))
     }
 
-    async fn find_backup(&mut self, name: &BackupName, history: Option<HistoryId>) -> Result<Found> {
+    /// Shows one step, and none for a backup that it unpacks.
+    async fn key_sources_with_progress(&mut self) -> (Vec<Source>, Option<String>) {
+        let Some(progress) = self.progress.take() else { return self.key_sources().await };
+        let step = progress.begin("keys");
+        let (sources, warning) = progress.during(&step, self.key_sources()).await;
+        progress.done(step, &format!("{} records", sources.len()));
+        self.progress = Some(progress);
+        (sources, warning)
+    }
+
+    async fn find_backup(&mut self, name: &BackupName) -> Result<Found> {
+        let history = self.copies.catalogue(self.cluster).history_of(name);
         let Ok(base) = self.open(name).await? else {
             let cause = self.copies.damage().last().map(ToString::to_string);
             return Err(anyhow!(cause.unwrap_or_else(|| format!("there is no backup {name}"))));

@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use crate::blocking::blocking;
 use crate::shared;
+use crate::verify::keys::Keys;
 use crate::view::REVOKED;
 
 const BINDING_PREFIXES: [&[u8]; 2] = [b"/registry/clusterrolebindings/", b"/registry/rolebindings/"];
@@ -23,24 +24,34 @@ pub struct CarriedOver {
 }
 
 /// The changes that apply `revoked` to `snapshot`, as far as it lacks them.
-pub async fn carry_over(snapshot: &Path, revoked: BTreeMap<String, u64>) -> Result<CarriedOver> {
+pub async fn carry_over(snapshot: &Path, revoked: &BTreeMap<String, u64>, keys: &Keys) -> Result<CarriedOver> {
     if revoked.is_empty() {
         return Ok(CarriedOver::default());
     }
 
     let snapshot = snapshot.to_owned();
-    blocking(move || {
+    let mut stored = blocking(move || {
         let prefix = revocation_key("");
         let mut stored = BTreeMap::new();
         let scanned = pintle_store::snapshot::scan(&snapshot, &mut |key, value| {
-            if key.starts_with(&prefix) || BINDING_PREFIXES.iter().any(|prefix| key.starts_with(prefix)) {
+            if key.starts_with(&prefix) || is_binding(&key) {
                 stored.insert(key, value);
             }
         });
-        scanned.context("read the revocations in the restored data")?;
-        Ok(plan(&stored, &revoked))
+        scanned.context("read the revocations in the restored data").map(|_| stored)
     })
-    .await
+    .await?;
+
+    for (key, value) in stored.iter_mut().filter(|(key, _)| is_binding(key)) {
+        if let Some(encrypted) = value {
+            *value = keys.decrypt(key, encrypted).await.ok();
+        }
+    }
+    Ok(plan(&stored, revoked))
+}
+
+fn is_binding(key: &[u8]) -> bool {
+    BINDING_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
 }
 
 fn plan(stored: &BTreeMap<Bytes, Option<Bytes>>, revoked: &BTreeMap<String, u64>) -> CarriedOver {

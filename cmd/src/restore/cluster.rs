@@ -7,14 +7,17 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use jiff::Timestamp;
 use pintle_backup::Target;
+use pintle_backup::name::Origin;
+use pintle_cluster::backup::catalogue::Moment;
 use pintle_cluster::backup::copies::{Copies, Location};
 use pintle_cluster::backup::file;
 use pintle_cluster::blocking::blocking;
 use pintle_cluster::data_dir::Scratch;
-use pintle_cluster::restore::recover::{NewestKeys, Recovered, Recovery};
+use pintle_cluster::restore::recover::{NewestKeys, Recovered, Recovery, Wanted};
 use pintle_cluster::restore::{replica, snapshot};
 use pintle_cluster::roster::{self, Roster};
 use pintle_common::exit::{self, Exit};
+use pintle_common::output::plain;
 use pintle_common::pki::Authority;
 use pintle_common::progress::Progress;
 use pintle_raft as raft;
@@ -75,8 +78,8 @@ impl Restore<'_> {
         }
         // A rehearsal's configuration is written again, from the backup's.
         let kept_config = self.destination.existing.as_ref().filter(|_| mode != Mode::Rehearsal);
-        if let (Some(config), Some(_)) = (kept_config, &self.args.source) {
-            self.add_own_records(config, &mut state).await?;
+        if mode != Mode::Rehearsal && self.args.source.is_some() {
+            self.add_own_records(&mut state).await?;
         }
 
         let State { mut loaded, newest, earlier_keys, .. } = state;
@@ -102,6 +105,10 @@ impl Restore<'_> {
         let recovered = recovery.recover(&wanted).await?;
         source::print_warnings(&recovery, &recovered, self.progress);
 
+        if matches!(wanted, Wanted::Moment(_)) {
+            self.warn_of_unread_servers(&recovery, &recovered);
+        }
+
         let Recovered { snapshot, manifest, point, keys, .. } = recovered;
         let Some(earlier) = manifest.bundle else {
             return Err(usage("this is the backup of a standalone store; use `pintle backup export`"));
@@ -120,6 +127,30 @@ impl Restore<'_> {
         Ok(State { loaded, newest: keys, earlier_keys: Some(earlier.keys), cluster: Some(manifest.cluster) })
     }
 
+    /// A server that was down has not recorded what the others did meanwhile, and cannot tell.
+    fn warn_of_unread_servers(&self, recovery: &Recovery<'_>, recovered: &Recovered) {
+        let files = recovery.copies.names(recovery.cluster);
+        let has_files = |name: &str| {
+            let origin = Origin::new(recovery.cluster, name);
+            files.iter().any(|file| file.origin().is_same_server(&origin))
+        };
+        let members = recovered.keys.bundles.last().into_iter().flat_map(|bundle| &bundle.members);
+        let unread: Vec<&str> =
+            members.filter(|it| !it.witness && !has_files(&it.name)).map(|it| it.name.as_str()).collect();
+        let Ok(latest) = recovery.copies.catalogue(recovery.cluster).plan(Moment::Latest, recovery.history) else {
+            return;
+        };
+
+        if !unread.is_empty() {
+            self.progress.note(&format!(
+                "warning: these files end at {:.0}, and include none of the servers {}. If one of those ran longer, its \
+                 later changes and revocations are left out: copy its backup directory into this one, and repeat this",
+                latest.time,
+                plain(&unread.join(", "))
+            ));
+        }
+    }
+
     /// Lost credentials must not prevent a restore from the directory.
     fn own_bucket(&self, config: &ServerConfig) -> Option<Target> {
         let settings = backup::settings(config).inspect_err(|error| {
@@ -128,9 +159,10 @@ impl Restore<'_> {
         settings.ok()?.remote()
     }
 
-    /// A named source may be older than the revocations and rotations that this server has recorded.
-    async fn add_own_records(&self, config: &ServerConfig, state: &mut State) -> Result<()> {
-        let Ok(secret) = Authority::load(&config.pki_dir).and_then(|keys| keys.backup_secret()) else { return Ok(()) };
+    /// A named source may be older than the revocations, keys and settings that this machine has recorded.
+    async fn add_own_records(&self, state: &mut State) -> Result<()> {
+        // Without the secret there are no keys either, and the destination refuses the restore.
+        let Ok(secret) = self.args.reading.secret(&self.destination.pki_dir()) else { return Ok(()) };
         let cluster = match state.cluster {
             Some(cluster) => cluster,
             None => {
@@ -141,10 +173,10 @@ impl Restore<'_> {
 
         let step = self.progress.begin("own backups");
         let scratch = Scratch::new(self.scratch.join("own-backups"))?;
-        let targets = [backup::local_target(config)].into_iter().chain(self.own_bucket(config));
+        let targets = self.own_targets(state);
         let read = async {
             let mut copies = Copies::default();
-            let errors = copies.add(targets.map(Location::Target).collect()).await;
+            let errors = copies.add(targets.into_iter().map(Location::Target).collect()).await;
             let mut recovery = Recovery::new(copies, cluster, secret, &scratch);
             (errors, recovery.newest_keys().await)
         };
@@ -158,7 +190,36 @@ impl Restore<'_> {
             self.progress.note(&format!("warning: {warning}"));
         }
         state.newest.include(own);
+
+        if state.loaded.bundle.is_some() {
+            state.loaded.bundle = state.newest.bundles.last().cloned();
+            if !state.newest.knows_more_than_base() {
+                self.progress.note(
+                    "warning: no other file of this cluster is here, so keys, encryption and revoked users are as in \
+                     this backup; repeat any later `pintle user revoke` and `pintle rotate`",
+                );
+            }
+        }
         Ok(())
+    }
+
+    /// Without a configuration, the directories that the server has by default and by the backup's settings.
+    fn own_targets(&self, state: &State) -> Vec<Target> {
+        if let Some(config) = &self.destination.existing {
+            return [backup::local_target(config)].into_iter().chain(self.own_bucket(config)).collect();
+        }
+
+        let settings = state.loaded.bundle.as_ref().map(|bundle| &bundle.settings);
+        let setting = |pointer: &str| settings?.pointer(pointer)?.as_str();
+        let is_from_bucket = matches!(state.loaded.target, Some(Target::S3(_)));
+        if let Some(url) = setting("/backup/s3/url").filter(|_| !is_from_bucket) {
+            self.progress
+                .note(&format!("warning: {} may have newer keys and revocations, and is not read", plain(url)));
+        }
+
+        let directories =
+            [self.destination.data_dir.join("backups")].into_iter().chain(setting("/backup/directory").map(Into::into));
+        directories.map(Target::Directory).collect()
     }
 
     /// Everything in the log of a stopped server, whether or not it knew that it was committed. Works on a copy.

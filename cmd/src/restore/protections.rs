@@ -72,7 +72,7 @@ impl Protections<'_> {
         }
         loaded.changes.extend(reconciled.changes);
 
-        let carried = revocations::carry_over(&loaded.snapshot, self.newest.revoked.clone()).await?;
+        let carried = revocations::carry_over(&loaded.snapshot, &self.newest.revoked, &keys).await?;
         if !carried.users.is_empty() {
             let named = carried.users[..carried.users.len().min(NAMED_USERS)].join(", ");
             let others = if carried.users.len() > NAMED_USERS { ", and others" } else { "" };

@@ -157,6 +157,7 @@ fn downtime_of_one_server_is_restored_from_the_others_or_refused() {
     until_recorded(&servers, 'c');
     servers.stop("abc");
     refused(servers.run(&format!("restore --to {moment} --directory c")), 3, "the nearest moments that can are");
+    contains(&servers.run("restore --to latest --directory c").stderr, "include none of the servers a, b");
 }
 
 #[test]
@@ -187,8 +188,17 @@ fn restore_keeps_revocations_and_encryption() {
     servers.at('a', "user revoke ann").ok();
     servers.at('a', "rotate encryption-key").ok();
 
-    for source in [format!("--to {moment}"), "early.backup".to_owned()] {
+    servers.write("secret", &servers.at('a', "backup secret").ok());
+    let machine = format!("--name a --address {} --data-dir a/data --secret-file secret", servers.address('a'));
+
+    for (source, lost) in [
+        (format!("--to {moment}"), "nothing"),
+        ("early.backup".to_owned(), "nothing"),
+        ("early.backup --secret-file secret".to_owned(), "a/pki"),
+        (format!("early.backup {machine}"), "a/pki a/server.yaml"),
+    ] {
         servers.stop("a");
+        servers.shell(&format!("rm -rf {lost}")).ok();
         let restored = servers.run(&format!("restore {source} --directory a"));
         contains(&restored.stderr, "stay revoked: ann");
         restored.ok();
@@ -200,6 +210,24 @@ fn restore_keeps_revocations_and_encryption() {
         let stored = crate::operations::credentials::store(&servers, 'a', "a/admin.kubeconfig", line).ok();
         assert!(stored.starts_with("k8s:enc:"), "{source}: {stored}");
     }
+}
+
+#[test]
+fn revocation_survives_a_crash_and_a_missing_file() {
+    let servers = Servers::found("a", "security: {encryption-provider-config: HOME/encryption.yaml}");
+    servers.write("ann", &servers.at('a', "user add ann --role view").ok());
+    servers.until("a restore is possible", || !intervals(&servers, 'a').is_empty());
+    let moment = now();
+    servers.create('a', "later");
+    until_recorded(&servers, 'a');
+    servers.shell("mv encryption.yaml away.yaml").ok();
+    servers.at('a', "user revoke ann").ok();
+    servers.kill("a");
+
+    servers.shell("mv away.yaml encryption.yaml").ok();
+    servers.run(&format!("restore --to {moment} --directory a")).ok();
+    servers.start("a");
+    servers.kubectl_as("ann", "auth whoami").fails();
 }
 
 #[test]

@@ -42,6 +42,8 @@ pub(super) struct History {
     pub bases: Vec<Base>,
     /// By their first revision.
     pub segments: Vec<Segment>,
+    /// The time of its newest key record, which is the first file that a history gets.
+    pub keys_written: Option<Timestamp>,
     revisions: Option<RangeInclusive<i64>>,
 }
 
@@ -85,11 +87,12 @@ impl History {
 pub(super) fn sort(files: &[&FileName], revisions: &BTreeMap<BackupName, i64>) -> Vec<History> {
     let mut backups = Vec::new();
     let mut segments = Vec::new();
+    let mut keys = Vec::new();
     for file in files {
         match file {
             FileName::Backup(name) => backups.push(name),
             FileName::Segment(name) => segments.push(name),
-            FileName::Keys(_) => (),
+            FileName::Keys(name) => keys.push(name),
         }
     }
 
@@ -105,6 +108,11 @@ pub(super) fn sort(files: &[&FileName], revisions: &BTreeMap<BackupName, i64>) -
     let (named_segments, other_segments) = with_spans(segments).into_iter().partition(|it| !it.is_estimated());
     let (named_bases, other_bases) = bases.into_iter().partition(|base| base.name.origin.history.is_some());
     add(&mut histories, named_segments, named_bases);
+    for name in keys {
+        let history = history_of(&mut histories, &name.origin, name.revision);
+        history.extend(name.revision, name.revision);
+        history.keys_written = history.keys_written.max(Some(name.time));
+    }
     add(&mut histories, other_segments, other_bases);
 
     for history in &mut histories {

@@ -133,6 +133,11 @@ pub enum Refusal {
     },
     /// These histories ran at the same time.
     Ambiguous(Vec<HistoryId>),
+    /// The newest history has no backup. The end of the older one is a state that a restore has undone.
+    NewestHistoryLost {
+        newest: HistoryId,
+        older: HistoryId,
+    },
 }
 
 /// Segments without a gap, and the backups among their revisions.
@@ -225,7 +230,7 @@ impl Catalogue {
 
     fn plan_latest(&self, candidates: &[&History]) -> Result<Plan, Refusal> {
         let newest = candidates.iter().rev().find_map(|history| Some((*history, latest(history)?)));
-        let (history, mut plan) = newest.ok_or(Refusal::NoBackup)?;
+        let (history, plan) = newest.ok_or(Refusal::NoBackup)?;
 
         // A restore raises the revision, so the newest history is the last to run, unless its parent went on.
         let mut rivals = Vec::new();
@@ -241,9 +246,12 @@ impl Catalogue {
             return Err(Refusal::Ambiguous(rivals));
         }
 
-        // A newer history that has lost its backups.
-        if candidates.last().is_some_and(|last| last.id != history.id) {
-            plan.caveat = Some(Caveat::LaterChangesLost);
+        let end = history.activity().map(|activity| *activity.end());
+        for other in candidates.iter().filter(|other| other.highest_revision() > history.highest_revision()) {
+            let last_written = other.activity().map(|activity| *activity.end()).max(other.keys_written);
+            if last_written >= end {
+                return Err(Refusal::NewestHistoryLost { newest: HistoryId(other.id), older: plan.history });
+            }
         }
         Ok(plan)
     }

@@ -1,4 +1,4 @@
-use pintle_backup::name::{Kind, Origin};
+use pintle_backup::name::{KeysName, Kind, Origin};
 
 use super::*;
 
@@ -10,7 +10,9 @@ fn at(second: i64) -> Timestamp {
 
 /// `a1` is the server `a` in history 1, and `a` that server under an older release.
 fn origin(server: &str) -> Origin {
-    Origin { history: server[1..].parse().ok(), ..Origin::new(1, &server[..1]) }
+    let mut origin = Origin::new(1, &server[..1]);
+    origin.history = server[1..].parse().ok();
+    origin
 }
 
 fn backup(server: &str, revision: i64, second: i64) -> FileName {
@@ -83,6 +85,21 @@ fn moment_belongs_to_the_history_that_ran_then() {
     assert_eq!(history(Moment::At(at(350))), Ok(2));
     assert_eq!(history(Moment::Latest), Ok(2));
     assert_eq!(history(Moment::At(at(250))), Err(uncovered(Some(200), Some(300))));
+}
+
+#[test]
+fn latest_never_falls_back_to_a_history_that_a_restore_has_undone() {
+    let parent = [backup("a1", 10, 100), segment("a1", 11, 20, (100, 200))];
+    let keys = |second| FileName::Keys(KeysName::new(at(second), RESTORED, origin("a2")));
+    let latest = |newer: FileName, wanted| {
+        catalogue(&[&parent[..], &[newer]].concat()).plan(Moment::Latest, wanted).map(|plan| plan.revision)
+    };
+
+    let refusal = Refusal::NewestHistoryLost { newest: HistoryId(2), older: HistoryId(1) };
+    assert_eq!(latest(keys(300), None), Err(refusal.clone()));
+    assert_eq!(latest(segment("a2", RESTORED + 1, RESTORED + 5, (300, 400)), None), Err(refusal));
+    assert_eq!(latest(keys(300), Some(HistoryId(1))), Ok(20));
+    assert_eq!(latest(keys(150), None), Ok(20), "that restore was given up");
 }
 
 #[test]

@@ -99,7 +99,7 @@ async fn case(seed: u64) -> Outcome {
 
     let mut recovery = open(&locations, &scratch).await;
     let mut result = recovery.find_with_keys(&Wanted::Moment(moment), &|_| true).await;
-    if result.as_ref().is_err_and(|error| error.to_string().contains("--history")) {
+    if result.as_ref().is_err_and(|error| error.to_string().contains("ran at the same time")) {
         assert!(world.has_had_copy, "seed {seed}: only one history ran at a time");
         recovery.history = Some(offering.first().copied().unwrap_or(HistoryId(world.production_history())));
         result = recovery.find_with_keys(&Wanted::Moment(moment), &|_| true).await;
@@ -116,7 +116,9 @@ async fn case(seed: u64) -> Outcome {
             Outcome::Restored
         }
         Err(error) => {
-            assert!(offering.is_empty(), "seed {seed}: {moment:?} is offered, but: {error:#}");
+            // With all its files damaged, the newest history has left the catalogue.
+            let is_undone = damage_rate > 0 && error.to_string().starts_with("the newest history");
+            assert!(offering.is_empty() || is_undone, "seed {seed}: {moment:?} is offered, but: {error:#}");
             Outcome::Refused
         }
     }
@@ -156,13 +158,11 @@ fn check_keys(
         assert!(known.contains(&needed), "seed {seed}: no key for {key}");
     }
 
-    // The keys of a copy that ran beside the cluster are not the cluster's.
-    if has_had_copy {
-        return;
-    }
     for content in sources.iter().flat_map(|files| files.values()) {
         let Content::Keys(recorded) = content else { continue };
-        assert!(newest.bundles.last().map(generation) >= Some(recorded.generation), "seed {seed}: an old key is back");
+        // The keys of a copy that ran beside the cluster are not the cluster's.
+        let is_newest = has_had_copy || newest.bundles.last().map(generation) >= Some(recorded.generation);
+        assert!(is_newest, "seed {seed}: an old key is back");
         for (user, until) in &recorded.revoked {
             assert!(newest.revoked.get(user) >= Some(until), "seed {seed}: {user} is readmitted");
         }
