@@ -158,7 +158,7 @@ impl<'a> Destination<'a> {
         let setup = self.set_up(loaded.bundle.take(), &contents)?;
         if let Some(old_cluster) = &mut old_cluster {
             self.progress.during(&step, old_cluster.refuse_running(self.intent.assumes_stopped)).await?;
-            for target in self.shared_targets(&loaded) {
+            for target in self.shared_targets(&loaded, &setup)? {
                 self.progress.during(&step, old_cluster.watch(target, contents.cluster_id, &self.progress)).await;
             }
         }
@@ -214,15 +214,27 @@ impl<'a> Destination<'a> {
         Ok(Some(cluster))
     }
 
-    /// The backup targets to which old servers would write.
-    fn shared_targets(&self, loaded: &Loaded) -> Vec<Target> {
-        let mut targets = Vec::from_iter(loaded.target.clone());
-        if let Some(config) = &self.existing {
-            targets.push(backup::local_target(config));
-            // Lost credentials must not prevent a restore from elsewhere.
-            targets.extend(backup::settings(config).ok().and_then(|settings| settings.remote()));
+    /// The backup targets to which old servers would write: the source, and those that the restored server inherits.
+    fn shared_targets(&self, loaded: &Loaded, setup: &Setup) -> Result<Vec<Target>> {
+        let mut config = setup.config.clone();
+        if let (None, Some(bundle)) = (&self.existing, &setup.bundle) {
+            // The bucket's credentials are not installed yet.
+            let directory = self.scratch.join("settings");
+            bundle.write_files(&directory)?;
+            config = bundle::config(bundle, &config.name, config.myself()?.ip()?, &directory, &config.data_dir)?;
         }
-        targets
+
+        let mut targets = Vec::from_iter(loaded.target.clone());
+        targets.push(backup::local_target(&config));
+        match backup::settings(&config) {
+            Ok(settings) => targets.extend(settings.remote()),
+            // Lost credentials must not prevent a restore from elsewhere.
+            Err(error) => {
+                self.progress.clear();
+                self.progress.note(&format!("warning: the bucket is not checked for files of old servers: {error:#}"));
+            }
+        }
+        Ok(targets)
     }
 
     fn set_up(&self, bundle: Option<Bundle>, contents: &Contents) -> Result<Setup> {

@@ -88,10 +88,11 @@ fn unreachable_server_that_writes_backups_is_not_gone() {
     let servers = Servers::found("a", "backup: {directory: HOME/shared, interval: 3s, keep: 100}");
     save_secret(&servers);
     servers.create('a', "kept");
-    servers.at('a', "backup save shared/saved.backup").ok();
+    servers.at('a', "backup save saved.backup").ok();
     let restore_elsewhere = |flags: &str| {
         let network = format!("ip link set lo up; ip route add table local unreachable {}", servers.address('a'));
-        let restore = format!("restore shared/saved.backup {} {flags}", new_machine(&servers, 'd'));
+        // Only the settings in the backup name the shared directory.
+        let restore = format!("restore saved.backup {} {flags}", new_machine(&servers, 'd'));
         servers.shell(&format!("unshare --net sh -ec '{network}; {} {restore}'", pintle().display()))
     };
 
