@@ -186,6 +186,13 @@ impl Join {
         let mut config = existing.map_or_else(|| machine.config(&bundle), Ok)?;
         bundle.check_keys(&config.pki_dir)?;
         bundle::check_settings(&bundle, &config)?;
+        if config.rehearsal && !has_config_file && config.data_dir.join(RAFT_DIR).exists() {
+            let text = format!(
+                "{} may belong to a real server, and a rehearsal never replaces that; name another with --data-dir",
+                config.data_dir.display()
+            );
+            return Err(exit::with(Exit::Conflict, text));
+        }
         let mut me = config.myself()?.clone();
         let is_member = has_config_file && members.iter().any(|member| (member.id, &member.name) == (me.id, &me.name));
         if witness && !me.witness {

@@ -178,6 +178,8 @@ fn rehearsal_has_the_data_and_touches_nothing_outside() {
 fn rehearsal_stays_one_and_replaces_nothing_real() {
     let servers = Servers::found("a", PRODUCTION);
     rehearse(&servers);
+    let onto_production = servers.join_line('s', 'r').replace("--data-dir s/data", "--data-dir a/data");
+    refused(servers.run(&onto_production), 4, "may belong to a real server");
     servers.join('s', 'r');
     contains(&servers.read("s.log"), "this server is part of a rehearsal");
     servers.create('r', "only-in-rehearsal");
