@@ -233,7 +233,8 @@ fn data_directory_is_restored_under_new_keys() {
     let servers = Servers::found("a", "");
     servers.create('a', "kept");
     servers.kubectl('a', "wait --for=create configmap/kube-root-ca.crt -n kube-system --timeout 120s").ok();
-    servers.kill("a");
+    servers.add_node('w', 'a');
+    servers.kill("aw");
     refused(servers.run("restore a/data --directory a --new-keys"), 2, "has the cluster's keys");
 
     servers.shell("cp a/admin.kubeconfig old-admin; rm a/pki/ca.key").ok();
@@ -242,6 +243,7 @@ fn data_directory_is_restored_under_new_keys() {
     servers.start("a");
     assert_eq!(servers.config_maps('a'), "kept");
     contains(&servers.kubectl_as("old-admin", "get namespaces").fails(), "certificate");
+    servers.shell("mv w/pki w/old-pki").ok();
     servers.add_node('w', 'a');
     servers.join('b', 'a');
 
