@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::data_dir::FORMAT;
 use crate::settings::Settings;
-use crate::view::{FORMAT_KEY, History, ID, ROTATION, Rotation, SERVERS, SETTINGS, ServerRecord, View};
+use crate::view::{FORMAT_KEY, ID, ROTATION, Rotation, SERVERS, SETTINGS, ServerRecord, View};
 
 pub(crate) const PREFIX: &str = "/pintle/cluster/";
 const PREFIX_END: &str = "/pintle/cluster0";
@@ -154,10 +154,6 @@ impl Shared {
 
     pub fn cluster_id(&self) -> u32 {
         self.view().cluster_id
-    }
-
-    pub fn history(&self) -> History {
-        History { id: self.raft.history_id(), branch: self.view().branch.clone() }
     }
 
     pub fn key_conflicts(&self) -> Vec<String> {

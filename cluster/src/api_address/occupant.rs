@@ -5,18 +5,12 @@ use std::net::SocketAddr;
 use pintle_base::clock;
 use pintle_base::task::Outage;
 use pintle_common::server_probe::{self, Found, KnownCas, ServerChain};
+use pintle_node::history::{self, History};
 use pintle_raft as raft;
 
 use super::plan::{self, Occupancy, Occupant};
 use crate::identity::Identity;
 use crate::limits;
-
-const HISTORY_PATH: &str = "/pintle/v1/cluster-history";
-
-#[derive(serde::Deserialize)]
-struct History {
-    id: u64,
-}
 
 /// Probes the address in the background of a follower, so that a new leader need not.
 pub(super) struct Guard {
@@ -99,7 +93,7 @@ impl Guard {
 
     async fn request_history(&self) -> Option<(u16, bytes::Bytes)> {
         let https = self.identity.https().ok()?;
-        clock::timeout(limits::ADDRESS_QUERY_TIMEOUT, https.get(self.address, HISTORY_PATH)).await.ok()?.ok()
+        clock::timeout(limits::ADDRESS_QUERY_TIMEOUT, https.get(self.address, history::PATH)).await.ok()?.ok()
     }
 
     fn report(&mut self) {

@@ -15,6 +15,7 @@ use pintle_cluster::backup::listing;
 use pintle_cluster::blocking::blocking;
 use pintle_cluster::bundle::Bundle;
 use pintle_cluster::data_dir::{self, Scratch, Stamp};
+use pintle_cluster::membership::record;
 use pintle_cluster::restore::branch::{self, Changes};
 use pintle_cluster::restore::snapshot::Contents;
 use pintle_cluster::restore::takeover::OldCluster;
@@ -483,7 +484,7 @@ fn refuse_witness(config: &ServerConfig) -> Result<()> {
 fn cluster_of(config: &ServerConfig) -> Result<OldCluster> {
     let mut cluster = OldCluster::default();
     cluster.own_name = Some(config.name.clone());
-    cluster.add_members(&config.members);
+    cluster.add_members(&record::known_members(&config.pki_dir, &config.name, &config.members));
     cluster.add_members(&roster::read(&config.data_dir).unwrap_or_default().members);
     if let Some(address) = config.api_address {
         cluster.add_address(address, config.listen_api.port());
