@@ -21,7 +21,8 @@ pub(super) const WHAT_MUST_REJOIN: &str = "\
 The cluster has new keys, so nothing that was issued under the old ones works:
   backups   save the new `pintle backup secret`; earlier backups need the old one
   servers   on each other one, move away pki, server.yaml and admin.kubeconfig before it joins
-  nodes     on each, move away the directory pki in its data-dir, and join it with a new token
+  nodes     on each, move away the directory pki in its data-dir, and join it with a new token;
+            approve its request with `kubectl certificate approve`, since its Node exists
   pods      delete those that use the API, so that they restart with the new CA and tokens
   users     issue new kubeconfigs; `pintle rotate service-account-key` renews token Secrets
 ";

@@ -228,6 +228,24 @@ fn rehearsal_stays_one_and_replaces_nothing_real() {
     servers.start("ta");
 }
 
+/// Follows the command's instructions for the node `w`, which has the old CA.
+fn rejoin_node(servers: &Servers) {
+    let config = servers.read("w.yaml");
+    let (settings, _) = config.split_once("token:").expect("a token");
+    servers.write("w.yaml", &format!("{settings}token: {}}}", servers.at('a', "token create").ok().trim()));
+    servers.shell("mv w/pki w/old-pki").ok();
+    servers.spawn_with('w', &pintle(), "agent --config w.yaml");
+
+    servers.until("the node has a new certificate", || {
+        for request in servers.kubectl('a', "get csr -o name").stdout.lines() {
+            servers.kubectl('a', &format!("certificate approve {request}"));
+        }
+        servers.path("w/pki/client.pem").exists()
+    });
+    servers.kill("w");
+    servers.start_node('w', 'a');
+}
+
 #[test]
 fn data_directory_is_restored_under_new_keys() {
     let servers = Servers::found("a", "");
@@ -243,8 +261,7 @@ fn data_directory_is_restored_under_new_keys() {
     servers.start("a");
     assert_eq!(servers.config_maps('a'), "kept");
     contains(&servers.kubectl_as("old-admin", "get namespaces").fails(), "certificate");
-    servers.shell("mv w/pki w/old-pki").ok();
-    servers.add_node('w', 'a');
+    rejoin_node(&servers);
     servers.join('b', 'a');
 
     // Only a disk is left.
