@@ -43,7 +43,7 @@ const TOLERATIONS: [&str; 2] = ["default-not-ready-toleration-seconds", "default
 /// The sections of which only these keys are harmless.
 const SECTIONS: [(&str, &[&str]); 3] = [
     ("alerts", &["after", "backup-age", "workloads"]),
-    ("backup", &["interval", "keep", "history", "history-size"]),
+    ("backup", &["interval", "keep", "history", "history-size", "keep-volumes", "verify-interval"]),
     ("security", &["encryption-provider-config", "encryption-provider-config-automatic-reload", "anonymous-auth"]),
 ];
 
