@@ -207,6 +207,7 @@ impl<'a> Destination<'a> {
 
         // Read again: this machine may have no configuration, or an interrupted restore had moved the file.
         cluster.add_members(&roster::read(&self.data_dir).unwrap_or_default().members);
+        cluster.add_members(&recorded_members(&self.pki_dir()));
         cluster.add_members(&loaded.members);
         cluster.add_contents(contents);
         if let Some(bundle) = &loaded.bundle {
@@ -478,6 +479,19 @@ fn refuse_witness(config: &ServerConfig) -> Result<()> {
         return Err(exit::with(Exit::Usage, text.to_owned()));
     }
     Ok(())
+}
+
+/// The memberships that any server has recorded beside the keys, which outlast `server.yaml` and the data directory.
+fn recorded_members(pki_dir: &Path) -> Vec<MemberConfig> {
+    let mut members = Vec::new();
+    for entry in std::fs::read_dir(pki_dir).into_iter().flatten().flatten() {
+        let file = entry.file_name();
+        let name = file.to_str().and_then(|file| file.strip_prefix("member-")?.strip_suffix(".json"));
+        if let Some(Ok(Some(record))) = name.map(|name| record::read(pki_dir, name)) {
+            members.extend(record.members);
+        }
+    }
+    members
 }
 
 /// What a server's own files know about its cluster. The keys and the roster may be lost.

@@ -62,6 +62,10 @@ fn takeover_finds_the_servers_that_joined_later() {
     }
     assert_eq!((checksums(&servers, "a"), checksums(&servers, "d")), (before, String::new()));
 
+    // Only the record beside the keys is left.
+    servers.shell("mkdir e; cp -a a/pki e").ok();
+    refused(servers.run(&format!("restore alone.backup {}", new_machine(&servers, 'e'))), 4, "still run (b, c)");
+
     servers.kill("c");
     kill(Pid::from_raw(servers.pid('b').try_into().expect("a pid")), Signal::SIGSTOP).expect("stopped");
     refused(servers.run("restore grown.backup --directory a"), 4, "may be stuck");
