@@ -3,8 +3,10 @@
 //! Invariants: nothing outside a temporary directory changes until the new data is complete, so no controller ever sees
 //! a part of it. Nothing changes either while a server of the old cluster runs, except for a rehearsal.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use jiff::Timestamp;
@@ -34,6 +36,9 @@ use super::{new_keys, rehearsal};
 use crate::join::NewServerArgs;
 use crate::server::ServerConfig;
 use crate::{backup, bundle, init, member};
+
+/// How long a backup target may take to list its files.
+const LIST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The state to install.
 #[derive(Default)]
@@ -157,16 +162,18 @@ impl<'a> Destination<'a> {
         // This precedes the setup, which may replace the keys by which the old servers are recognized.
         let mut old_cluster = self.old_cluster(&loaded, &contents)?;
         let setup = self.set_up(loaded.bundle.take(), &contents)?;
+        let targets = self.backup_targets(loaded.target.take(), &setup)?;
         if let Some(old_cluster) = &mut old_cluster {
             self.progress.during(&step, old_cluster.refuse_running(self.intent.assumes_stopped)).await?;
-            for target in self.shared_targets(&loaded, &setup)? {
+            for target in targets.clone() {
                 self.progress.during(&step, old_cluster.watch(target, contents.cluster_id, &self.progress)).await;
             }
         }
 
         let branch = self.branch(&loaded, &contents, &setup.config);
         let staged = self.scratch.join("staged");
-        let staging = self.stage(loaded, &contents, &setup, branch.as_ref(), &staged);
+        let recorded = self.progress.during(&step, self.highest_recorded_revision(&targets)).await;
+        let staging = self.stage(loaded, &contents, &setup, branch.as_ref(), recorded, &staged);
         let summary = self.progress.during(&step, staging).await?;
         self.progress.done(step, &summary);
 
@@ -216,8 +223,8 @@ impl<'a> Destination<'a> {
         Ok(Some(cluster))
     }
 
-    /// The backup targets to which old servers would write: the source, and those that the restored server inherits.
-    fn shared_targets(&self, loaded: &Loaded, setup: &Setup) -> Result<Vec<Target>> {
+    /// The source, and the targets that the restored server will write to.
+    fn backup_targets(&self, source: Option<Target>, setup: &Setup) -> Result<Vec<Target>> {
         let mut config = setup.config.clone();
         if let (None, Some(bundle)) = (&self.existing, &setup.bundle) {
             // The bucket's credentials are not installed yet.
@@ -226,7 +233,7 @@ impl<'a> Destination<'a> {
             config = bundle::config(bundle, &config.name, config.myself()?.ip()?, &directory, &config.data_dir)?;
         }
 
-        let mut targets = Vec::from_iter(loaded.target.clone());
+        let mut targets = Vec::from_iter(source);
         targets.push(backup::local_target(&config));
         match backup::settings(&config) {
             Ok(settings) => targets.extend(settings.remote()),
@@ -236,6 +243,9 @@ impl<'a> Destination<'a> {
                 self.progress.note(&format!("warning: the bucket is not checked for files of old servers: {error:#}"));
             }
         }
+
+        let mut seen = BTreeSet::new();
+        targets.retain(|target| seen.insert(target.to_string()));
         Ok(targets)
     }
 
@@ -335,16 +345,17 @@ impl<'a> Destination<'a> {
         })
     }
 
-    /// Builds the server's data in `staged`, and returns a summary.
+    /// Builds the server's data in `staged`, and returns a summary. Its revisions continue above `recorded`.
     async fn stage(
         &self,
         loaded: Loaded,
         contents: &Contents,
         setup: &Setup,
         branch: Option<&Branch>,
+        recorded: i64,
         staged: &Path,
     ) -> Result<String> {
-        let Loaded { snapshot, raft_cluster_id, target, changes, .. } = loaded;
+        let Loaded { snapshot, raft_cluster_id, changes, .. } = loaded;
         let snapshot = self.apply_changes(snapshot, changes, contents, branch).await?;
 
         // With the old keys comes the old id, so that old servers recognize the new history and stop.
@@ -354,7 +365,6 @@ impl<'a> Destination<'a> {
             _ => setup.keys.cluster_id()?,
         };
 
-        let recorded = self.highest_recorded_revision(&setup.config, target).await;
         let bump = plan::bump(contents.revision, recorded, clock::unix_seconds());
         let me = setup.config.myself()?.to_peer();
         let directory = staged.to_owned();
@@ -443,11 +453,12 @@ impl<'a> Destination<'a> {
         }
     }
 
-    /// In `source` and in this server's backup directory. An unreadable one must not prevent a restore.
-    async fn highest_recorded_revision(&self, config: &ServerConfig, source: Option<Target>) -> i64 {
+    /// An unreadable target must not prevent a restore.
+    async fn highest_recorded_revision(&self, targets: &[Target]) -> i64 {
         let mut highest = 0;
-        for target in source.into_iter().chain([backup::local_target(config)]) {
-            match listing::highest_revision(&target).await {
+        for target in targets {
+            let listed = clock::timeout(LIST_TIMEOUT, listing::highest_revision(target)).await;
+            match listed.with_context(|| format!("list {target}: no response in time")).flatten() {
                 Ok(revision) => highest = highest.max(revision),
                 Err(error) => self.progress.note(&format!("warning: {error:#}")),
             }

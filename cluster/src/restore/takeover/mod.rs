@@ -90,9 +90,6 @@ impl OldCluster {
 
     /// Notes the newest files of `cluster` in `target`. An unreadable target must not prevent a restore.
     pub async fn watch(&mut self, target: Target, cluster: u32, progress: &Progress) {
-        if self.watched.iter().any(|watched| watched.target.to_string() == target.to_string()) {
-            return;
-        }
         match newest_files(&target, cluster).await {
             Ok(files) => self.watched.push(Watched { target, cluster, files }),
             Err(error) => warn_unwatched(&error, progress),
