@@ -304,7 +304,7 @@ impl<'a> Destination<'a> {
         }
 
         let left_out = rehearsal::confine(&mut bundle, keys)?;
-        let config = rehearsal::config(&mut bundle, self.machine, self.existing.as_ref(), contents)?;
+        let config = rehearsal::config(&mut bundle, self.machine, self.existing.as_ref())?;
         if !left_out.is_empty() {
             self.progress.clear();
             self.progress.note(&format!("A rehearsal runs without these settings: {}.", left_out.join(", ")));

@@ -89,7 +89,6 @@ pub(super) fn config(
     bundle: &mut Bundle,
     machine: &NewServerArgs,
     existing: Option<&ServerConfig>,
-    contents: &Contents,
 ) -> Result<ServerConfig> {
     if let Some(earlier) = existing {
         bundle.ports = [earlier.listen_api, earlier.listen_client, earlier.listen_peer].map(|address| address.port());
@@ -98,17 +97,13 @@ pub(super) fn config(
     }
 
     let ip = machine.config(bundle)?.myself()?.ip()?;
-    let mut members =
-        bundle.members.iter().chain(contents.servers.values().filter_map(|record| record.member.as_ref()));
-    let is_real_server = members.any(|member| member.ip().ok() == Some(ip))
-        || contents.api_endpoints.iter().any(|address| address.ip() == ip);
-    bundle.ports = free_ports(ip, bundle.ports, is_real_server)?;
+    bundle.ports = free_ports(ip, bundle.ports)?;
     machine.config(bundle)
 }
 
-/// The cluster's ports, or higher ones if those are taken. A real server keeps its ports even while it is stopped.
-fn free_ports(ip: IpAddr, usual: [u16; 3], is_real_server: bool) -> Result<[u16; 3]> {
-    for attempt in u16::from(is_real_server)..PORT_ATTEMPTS {
+/// Never the cluster's own ports: a real server on this machine may be stopped now, and needs them on all addresses.
+fn free_ports(ip: IpAddr, usual: [u16; 3]) -> Result<[u16; 3]> {
+    for attempt in 1..PORT_ATTEMPTS {
         let ports = usual.map(|port| port.wrapping_add(attempt * PORT_STEP));
         if ports.iter().all(|port| *port >= 1024 && TcpListener::bind((ip, *port)).is_ok()) {
             return Ok(ports);

@@ -111,6 +111,12 @@ fn unreachable_server_that_writes_backups_is_not_gone() {
     assert_eq!(servers.config_maps('d'), "kept");
 }
 
+/// The address in the kubeconfig of `name`. A rehearsal has ports of its own.
+fn api_of(servers: &Servers, name: char) -> String {
+    let url = servers.kubectl(name, "config view --minify -o jsonpath={.clusters[0].cluster.server}").ok();
+    url.trim_start_matches("https://").to_owned()
+}
+
 const PRODUCTION: &str =
     "backup: {directory: HOME/shared}\nsecurity: {encryption-provider-config: HOME/encryption.yaml}";
 
@@ -153,7 +159,7 @@ fn rehearsal_has_the_data_and_touches_nothing_outside() {
     // Neither accepts the credentials of the other.
     let rehearsal_token = servers.kubectl('r', "create token default").ok();
     for (name, other, token) in [('a', 'r', &rehearsal_token), ('r', 'a', &production_token)] {
-        let server = format!("-s https://{}", servers.api(name));
+        let server = format!("-s https://{}", api_of(&servers, name));
         contains(&servers.kubectl(other, &format!("{server} get namespaces")).fails(), "certificate");
         let as_account = format!("{server} --certificate-authority {name}/pki/ca.crt --token {token} get --raw /api");
         contains(&servers.kubectl_as("/dev/null", &as_account).fails(), "logged in");
@@ -182,9 +188,11 @@ fn rehearsal_has_the_data_and_touches_nothing_outside() {
 fn rehearsal_stays_one_and_replaces_nothing_real() {
     let servers = Servers::found("a", PRODUCTION);
     rehearse(&servers);
-    let onto_production = servers.join_line('s', 'r').replace("--data-dir s/data", "--data-dir a/data");
-    refused(servers.run(&onto_production), 4, "may belong to a real server");
-    servers.join('s', 'r');
+    assert_ne!(api_of(&servers, 'r'), servers.api('r'), "the cluster's ports stay free");
+    let join = servers.join_line('s', 'r').replace(&servers.api('r'), &api_of(&servers, 'r'));
+    refused(servers.run(&join.replace("--data-dir s/data", "--data-dir a/data")), 4, "may belong to a real server");
+    servers.run(&join).ok();
+    servers.start("s");
     contains(&servers.read("s.log"), "this server is part of a rehearsal");
     servers.create('r', "only-in-rehearsal");
     servers.at('r', "backup save rehearsal.backup").ok();
