@@ -107,7 +107,7 @@ pub(crate) const DISCOVERY_ATTEMPTS: u32 = 3;
 /// once may be uncommitted, and be lost with its leader.
 pub(crate) const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) const REMOVAL_CONFIRMATIONS: u32 = 2;
-/// Checks without a leader after which a member stops that was found removed in an earlier run: time for an election,
+/// Checks without a quorum after which a member stops that was found removed in an earlier run: time for an election,
 /// in case the removal was lost and the others need its vote.
 pub(crate) const REMOVAL_LEADERLESS_CHECKS: u32 = 4;
 

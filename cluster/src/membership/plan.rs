@@ -253,7 +253,7 @@ pub struct RemovalCheck {
     was_member: bool,
     /// Checks in a row that did not list it.
     misses: u32,
-    /// Whether an earlier run found it removed, and no leader has shown otherwise since.
+    /// Whether an earlier run found it removed, and no quorum has shown otherwise since.
     is_marked: bool,
     checks: u32,
 }
@@ -272,7 +272,12 @@ impl RemovalCheck {
         self.misses = if self.was_member && is_missing { self.misses + 1 } else { 0 };
 
         self.checks = self.checks.saturating_add(1);
-        if status.leader.is_some() && !is_missing {
+    }
+
+    /// Records that a read has reached a quorum just before the last check. Knowing a leader proves nothing: a member
+    /// starts with the one that it last voted for.
+    pub fn observe_quorum(&mut self) {
+        if self.misses == 0 {
             self.is_marked = false;
         }
     }
@@ -354,19 +359,22 @@ mod tests {
     }
 
     #[test]
-    fn member_that_was_found_removed_stops_unless_a_leader_lists_it() {
+    fn member_that_was_found_removed_stops_unless_a_quorum_lists_it() {
         let members = [member("a", "10.0.0.1").to_peer(), member("bb", "10.0.0.2").to_peer()];
-        let stops = |is_marked, leaders: [Option<u64>; 2]| {
+        let stops = |is_marked, quorum_at: Option<u32>| {
             let mut check = RemovalCheck::new(is_marked);
-            for leader in leaders.into_iter().chain([None; 10]) {
-                check.observe(&raft::Status { id: 1, leader, ..raft::Status::default() }, &members);
+            for round in 0..10 {
+                check.observe(&raft::Status { id: 1, leader: Some(2), ..raft::Status::default() }, &members);
+                if quorum_at == Some(round) {
+                    check.observe_quorum();
+                }
             }
             check.is_removed()
         };
 
-        assert!(stops(true, [None, None]));
-        assert!(!stops(true, [None, Some(2)]), "the removal was lost with its leader");
-        assert!(!stops(false, [None, None]), "a partition");
+        assert!(stops(true, None));
+        assert!(!stops(true, Some(1)), "the removal was lost with its leader");
+        assert!(!stops(false, None), "a partition");
     }
 
     #[test]

@@ -44,14 +44,22 @@ async fn wait_for_removal(handle: &raft::Handle, mark: &Path) {
     while !check.is_removed() {
         ticker.tick().await;
         let was_marked = check.is_marked();
+        let has_quorum = was_marked && reaches_quorum(handle).await;
         let status = handle.status();
         check.observe(&status, &handle.newest_description().await.members);
+        if has_quorum {
+            check.observe_quorum();
+        }
 
         if was_marked && !check.is_marked() {
             tracing::info!("the removal of this member was never committed; it stays in the cluster");
             set_mark(mark.to_owned(), false).await;
         }
     }
+}
+
+async fn reaches_quorum(handle: &raft::Handle) -> bool {
+    matches!(clock::timeout(limits::HEALTH_READ_TIMEOUT, handle.read_index()).await, Ok(Ok(_)))
 }
 
 async fn set_mark(mark: PathBuf, is_removed: bool) {
