@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use pintle_backup::{Bucket, Credentials, Target};
 use pintle_base::text;
 use pintle_cluster::backup::{Owner, Settings};
+use pintle_cluster::verify::service;
 use pintle_common::pki;
 use serde::{Deserialize, Serialize};
 
@@ -39,6 +40,9 @@ pub struct BackupConfig {
     /// Whether nodes keep deleted volumes of the class `local` for `history`, as space permits. Default: true.
     #[serde(skip_serializing_if = "Option::is_none")]
     keep_volumes: Option<bool>,
+    /// Time between a server's test restores of the backups; 0 for none. Default: `24h`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    verify_interval: Option<Amount>,
     /// An S3 bucket that gets a copy of backups and recorded changes.
     #[serde(skip_serializing_if = "Option::is_none")]
     s3: Option<S3Config>,
@@ -66,8 +70,7 @@ pub(super) struct S3Config {
 impl BackupConfig {
     /// Validates the section, and applies the defaults.
     pub(crate) fn settings(&self, data_dir: &Path) -> Result<Settings> {
-        let time = |key, given: &Option<Amount>, default| given.as_ref().map_or(Ok(default), |it| units::time(key, it));
-        let interval = time("backup: interval", &self.interval, 12 * HOUR)?;
+        let interval = self.interval()?;
         let history = time("backup: history", &self.history, if interval.is_zero() { interval } else { 24 * HOUR })?;
         let size = self.history_size.as_ref().map(|size| units::size("backup: history-size", size, 64 << 20));
         let history_bytes = size.transpose()?.unwrap_or(2 << 30);
@@ -77,6 +80,7 @@ impl BackupConfig {
         ensure!(!interval.is_zero() || history.is_zero(), "backup: history needs scheduled backups, and interval is 0");
         let has_history = !history.is_zero() && history_bytes > 0;
         ensure!(has_history || self.keep_volumes != Some(true), "backup: keep-volumes needs a history, and that is 0");
+        self.verify_interval()?;
         Ok(Settings {
             version: crate::VERSION,
             directory: self.directory(data_dir),
@@ -86,6 +90,30 @@ impl BackupConfig {
             history: if history_bytes == 0 { Duration::ZERO } else { history },
             history_bytes,
         })
+    }
+
+    /// The settings of scheduled verifications.
+    pub(crate) fn verification(&self, data_dir: &Path) -> Result<service::Options> {
+        Ok(service::Options {
+            interval: self.verify_interval()?,
+            data_dir: data_dir.to_owned(),
+            config: serde_json::to_value(self)?,
+        })
+    }
+
+    fn interval(&self) -> Result<Duration> {
+        time("backup: interval", &self.interval, 12 * HOUR)
+    }
+
+    fn verify_interval(&self) -> Result<Duration> {
+        let is_scheduled = !self.interval()?.is_zero();
+        let default = if is_scheduled { 24 * HOUR } else { Duration::ZERO };
+        let interval = time("backup: verify-interval", &self.verify_interval, default)?;
+        if !interval.is_zero() {
+            ensure!(is_scheduled, "backup: verify-interval needs scheduled backups, and interval is 0");
+            ensure!(interval.as_secs() >= 2, "backup: verify-interval is less than 2s");
+        }
+        Ok(interval)
     }
 
     fn directory(&self, data_dir: &Path) -> PathBuf {
@@ -115,6 +143,15 @@ impl S3Config {
         let region = self.region.as_deref().unwrap_or(DEFAULT_REGION);
         Ok(Bucket::new(&self.url, self.endpoint.as_deref(), region, credentials, tls)?)
     }
+}
+
+fn time(key: &str, given: &Option<Amount>, default: Duration) -> Result<Duration> {
+    given.as_ref().map_or(Ok(default), |given| units::time(key, given))
+}
+
+/// The verification settings of a server.
+pub(crate) fn verification(config: &ServerConfig) -> Result<service::Options> {
+    config.backup.clone().unwrap_or_default().verification(&config.data_dir)
 }
 
 /// The backup settings of a server.
@@ -158,6 +195,8 @@ mod tests {
             ("keep: 0", "set interval to 0"),
             ("interval: 12", "write a time such as"),
             ("interval: 0, history: 1h", "history needs scheduled backups"),
+            ("interval: 0, verify-interval: 1h", "verify-interval needs scheduled backups"),
+            ("verify-interval: 1s", "less than 2s"),
             ("s3: {url: 's3://b', credentials-file: /dev/null}", "backup: s3: "),
         ] {
             let error = format!("{:#}", parse(backup).err().expect(backup));

@@ -22,6 +22,7 @@ use pintle_apiserver::webhook::Receiver;
 use pintle_apiserver::{ApiServer, UserInfo, memory};
 use pintle_base::clock;
 use pintle_cluster::parts::Parts;
+use pintle_cluster::verify::monitor::Monitor;
 use pintle_collector::{APPLICATION_SERIES, Features, Sink};
 use pintle_collector::{Certificate, Cluster, Health, LEAST_BYTES, Member, Options, PATHS, Records, Target};
 use pintle_collector::{LEAST_MEMORY_BYTES, QUERY_PATHS, TENANT_QUERIES, TENANT_QUERIES_QUEUED, default_memory_bytes};
@@ -169,6 +170,7 @@ pub(super) struct Server {
     pub webhook: Option<Receiver>,
     pub exporters: Exporters,
     pub features: Features,
+    pub backups: Monitor,
 }
 
 impl Server {
@@ -216,6 +218,14 @@ impl pintle_collector::Server for Server {
 
     fn reported_damage<'a>(&'a self, server: &'a str) -> BoxFuture<'a, Option<String>> {
         Box::pin(self.parts.reported_damage(server))
+    }
+
+    fn failing_backup_jobs(&self) -> Vec<String> {
+        self.backups.failing_jobs()
+    }
+
+    fn has_unverified_backups(&self) -> bool {
+        self.backups.is_unverified()
     }
 
     fn has_slow_syncs(&self) -> bool {

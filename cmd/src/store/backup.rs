@@ -6,6 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 use pintle_base::task::Group;
 use pintle_base::{clock, text};
 use pintle_cluster::backup::{self, Backups, Owner};
+use pintle_cluster::verify::service::{self, Verifier};
 use pintle_raft as raft;
 use pintle_store::Store;
 use prometheus::IntGauge;
@@ -23,7 +24,11 @@ pub struct Settings {
 }
 
 /// Settings whose files have been read.
-pub(super) struct Prepared(Owner, backup::Settings);
+pub(super) struct Prepared {
+    owner: Owner,
+    settings: backup::Settings,
+    verification: service::Options,
+}
 
 impl Settings {
     /// Returns `None` if backups are off. Each flag is the key of a server's `backup` section with the same name.
@@ -60,7 +65,8 @@ impl Settings {
             settings.is_scheduled(),
             "--backup-interval=0 takes no backups; to turn them off, remove the --backup- flags"
         );
-        Ok(Prepared(Owner::Store { name: name.to_owned(), secret }, settings))
+        let owner = Owner::Store { name: name.to_owned(), secret };
+        Ok(Prepared { owner, settings, verification: self.config.verification(data_dir)? })
     }
 }
 
@@ -71,9 +77,24 @@ impl Prepared {
             store.registry().register(Box::new(gauge.clone())).map(|()| gauge)
         };
         let last = gauge("pintle_store_backup_last_timestamp_seconds", "When this member last saved a backup.")?;
-        let failing = gauge("pintle_store_backup_failing_jobs", "Failing jobs: backup, upload, change recording.")?;
-        let (backups, store, raft) =
-            (Backups::new(self.0, self.1, store.clone(), group.clone()), store.clone(), raft.clone());
+        let failing = gauge("pintle_store_backup_failing_jobs", "Failing jobs, such as an upload or a verification.")?;
+        let verified = gauge(
+            "pintle_store_backup_verified_timestamp_seconds",
+            "When this member's last good test restore began.",
+        )?;
+
+        let backups = Backups::new(self.owner, self.settings, store.clone(), group.clone());
+        let mut record = Verifier::start(self.verification, &backups, store, raft, group).record();
+        group.spawn_until_stopped("backup-verified", async move {
+            loop {
+                verified.set(record.borrow_and_update().success.map_or(0, |time| time.as_second()));
+                if record.changed().await.is_err() {
+                    return;
+                }
+            }
+        });
+
+        let (store, raft) = (store.clone(), raft.clone());
         group.spawn_until_stopped("backups", async move {
             while let Err(error) = store.read_barrier().await {
                 tracing::debug!(%error, "backups wait for a quorum");
