@@ -61,15 +61,27 @@ impl Coordinator {
 
         let view = self.parts.shared.view();
         let mut disabled = BTreeMap::new();
+        let mut verified = BTreeMap::new();
         for MemberStatus { member, .. } in cluster.members.iter().filter(|status| !status.member.witness) {
             if let Some(record) = view.servers.get(&member.id) {
                 disabled.insert(member.name.clone(), record.disabled.clone());
+                verified.extend(record.verified.map(|time| (member.name.clone(), time)));
             }
         }
 
         let history =
             history::own(&view, &self.parts.raft).map(|own| History { id: own.id, branch: view.branch.clone() });
-        Ok(CheckedStatus { cluster, findings, disabled, history, foreign, unrecorded, upgrade: None, restorable: None })
+        Ok(CheckedStatus {
+            cluster,
+            findings,
+            disabled,
+            history,
+            foreign,
+            unrecorded,
+            upgrade: None,
+            restorable: None,
+            verified,
+        })
     }
 
     /// Returns the cluster's status. Needs no quorum.

@@ -113,6 +113,9 @@ pub struct ServerRecord {
     pub encryption_keys: Vec<String>,
     pub api_address: Option<IpAddr>,
     pub backup: BackupState,
+    /// When its last successful test restore began.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub verified: Option<jiff::Timestamp>,
     pub keys: KeyState,
     /// The newest format that it supports, and the last probe that it has seen.
     pub format: u32,

@@ -353,7 +353,10 @@ fn run(cli: Cli) -> Result<()> {
             | Command::Rotate(_)
             | Command::Upgrade(_)
     );
-    if !daemon && !balancer && !bench && !relay && !installer {
+    // A verification outlasts a connection that the bucket resets, and removes its temporary files.
+    let verifier =
+        matches!(cli.command, Command::Backup(BackupCommand::Other(backup::command::BackupCommand::Verify(_))));
+    if !daemon && !balancer && !bench && !relay && !installer && !verifier {
         signals::restore_sigpipe();
     }
     // These commands expect servers to be down, and report that themselves.

@@ -53,6 +53,9 @@ pub struct CheckedStatus {
     /// What the backups can restore.
     #[serde(default)]
     pub restorable: Option<crate::backup::restorable::Restorable>,
+    /// When each server last restored the backups as a test, by its name.
+    #[serde(default)]
+    pub verified: std::collections::BTreeMap<String, jiff::Timestamp>,
 }
 
 /// Observes this server's Raft. Cheap to clone.

@@ -52,6 +52,10 @@ pub(crate) fn print_details(checked: &CheckedStatus) {
     for name in checked.unrecorded.iter().map(|name| plain(name)) {
         println!("{name} cannot write to its pki-dir, so it would not notice a lost data directory; see its log.");
     }
+    match checked.verified.iter().max_by_key(|(_, time)| **time) {
+        Some((server, time)) => println!("Backups were last restored as a test {}, by {}.", ago(*time), plain(server)),
+        None => println!("No server has restored the backups as a test yet. To do it now: pintle backup verify"),
+    }
     let disabled = disabled_anywhere(checked);
     if !disabled.is_empty() {
         println!("Turned off by the configuration: {}.", plain(&disabled.join(", ")));

@@ -4,19 +4,16 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use http::Method;
-use pintle_cluster::backup::file::Manifest;
-use pintle_cluster::data_dir::Scratch;
 use pintle_common::admin_api::{self, BackupEntry};
 use pintle_common::exit::{self, Exit};
 use pintle_common::output::Format;
 use pintle_common::progress::{Output, Progress, megabytes};
 use serde_json::json;
 
-use super::list;
-use super::source::{self, Request, SourceArgs};
+use super::source::SourceArgs;
+use super::{list, verify};
 use crate::access::AccessArgs;
 use crate::admin::Admin;
-use crate::server::ServerConfig;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum BackupCommand {
@@ -38,13 +35,8 @@ pub(crate) enum BackupCommand {
         #[command(flatten)]
         reading: SourceArgs,
     },
-    /// Decrypt a backup and read all of it; changes nothing
-    Verify {
-        /// A backup file, or a directory or s3://BUCKET/PREFIX for its newest one
-        source: String,
-        #[command(flatten)]
-        reading: SourceArgs,
-    },
+    /// Restore backups into a temporary directory as a test, and report damaged files
+    Verify(verify::VerifyArgs),
     /// Print the secret that a restore needs; store it outside the cluster
     Secret {
         /// Generate a random secret for a standalone store, without contacting a cluster
@@ -65,7 +57,7 @@ pub(crate) async fn run(command: BackupCommand) -> Result<()> {
             };
             list::print(&listing, output)
         }
-        BackupCommand::Verify { source, reading } => verify(&source, &reading).await,
+        BackupCommand::Verify(args) => verify::run(args).await,
         BackupCommand::Secret { new: true, .. } => {
             let random: [u8; 32] = ring::rand::generate(&ring::rand::SystemRandom::new())
                 .map_err(|_| anyhow::anyhow!("the system gives no random numbers"))?
@@ -102,19 +94,5 @@ async fn save(admin: &Admin, file: Option<&Path>) -> Result<()> {
         progress.done(step, &file.display().to_string());
     }
     println!("{}", saved.name);
-    Ok(())
-}
-
-async fn verify(location: &str, reading: &SourceArgs) -> Result<()> {
-    let (source, secret) = (reading.source(location)?, reading.secret(&ServerConfig::default().pki_dir)?);
-    let (scratch, progress) = (Scratch::temporary()?, Progress::new(Output::Text));
-    let file = source.fetch_file(&scratch, &progress).await?;
-    let request = Request { source: &source, file, other_targets: Vec::new(), to: None, secret };
-    let (mut recovery, wanted) = reading.open(request, &scratch, &progress).await?;
-    let recovered = recovery.recover(&wanted).await?;
-    source::print_warnings(&recovery, &recovered, &progress);
-
-    let Manifest { server, taken, version, .. } = recovered.manifest;
-    println!("{} is intact: taken by server {server} at {taken:.0}, with pintle {version}", recovered.backup);
     Ok(())
 }

@@ -4,5 +4,6 @@ pub(crate) mod command;
 mod config;
 mod list;
 pub(crate) mod source;
+mod verify;
 
-pub(crate) use config::{BackupConfig, local_target, owner, settings, volume_retention};
+pub(crate) use config::{BackupConfig, local_target, owner, settings, verification, volume_retention};

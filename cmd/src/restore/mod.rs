@@ -48,7 +48,7 @@ pub(crate) struct RestoreArgs {
 }
 
 /// `latest` is the end of time.
-fn moment(text: &str) -> Result<Timestamp, &'static str> {
+pub(crate) fn moment(text: &str) -> Result<Timestamp, &'static str> {
     let now = Timestamp::now();
     let ago = || now.checked_sub(crate::units::duration(text.strip_suffix(" ago").unwrap_or(text))?).ok();
     match text.parse().ok().or_else(ago) {

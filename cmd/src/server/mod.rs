@@ -267,6 +267,7 @@ fn start_services(
     let (reflectors, gate, key_updates) = start_controllers(config, identity, api, store, raft, group)?;
     warm_up::start(api, raft, reflectors.clone(), gate.clone(), group);
     handover::start(api, raft, reflectors.clone(), gate.clone(), config.disabled_components()?, group);
+    let backups = pintle_cluster::verify::monitor::Monitor::start(backup::verification(config)?, parts, group);
     let myself = observability::Server {
         parts: parts.clone(),
         collector: api.collector(),
@@ -274,13 +275,14 @@ fn start_services(
         webhook: config.webhook()?,
         exporters: config.exporters()?,
         features: observability::features(config)?,
+        backups: backups.clone(),
     };
     let clients = Clients::in_process(api.local(component("system:pintle:records")));
     let cluster = Cluster { server: Arc::new(myself), clients, reflectors, gate };
     records.start(&cluster, group);
     history::start(api, records, group);
     observability::mount(api, records, &cluster, config.webhook()?.is_some());
-    admin::mount(api, config, parts, group);
+    admin::mount(api, config, parts, backups.verifier, group);
     dashboard::mount(api, store, raft, identity, &cluster.reflectors, group);
 
     let client = Clients::in_process(api.local(component("system:pintle:node-role"))).unfenced();

@@ -26,3 +26,4 @@ mod site;
 mod status;
 mod takeover;
 mod upgrade;
+mod verification;

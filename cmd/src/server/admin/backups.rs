@@ -35,6 +35,11 @@ impl Routes {
         self.job(async move { backups.save_now(request.download).await })
     }
 
+    pub(super) fn verify_backups(&self) -> Response {
+        let verifier = Arc::clone(&self.verifier);
+        self.job(async move { verifier.verify_now().await })
+    }
+
     pub(super) async fn list_backups(&self) -> Result<Listing, Status> {
         let backups = &self.parts().backups;
         let (copies, errors) = backups.copies().await;

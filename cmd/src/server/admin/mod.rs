@@ -33,6 +33,7 @@ use pintle_cluster::coordinator::Coordinator;
 use pintle_cluster::health::CheckedStatus;
 use pintle_cluster::parts::Parts;
 use pintle_cluster::upgrade;
+use pintle_cluster::verify::service::{self as verification, Verifier};
 use pintle_common::admin_api::{self, JobOutcome};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -46,16 +47,24 @@ const JOB_KEEPALIVE: Duration = Duration::from_secs(10);
 struct Routes {
     config: Arc<ServerConfig>,
     coordinator: Coordinator,
+    verifier: Arc<Verifier>,
     group: Group,
     /// Held during a namespace restore, which unpacks a whole backup.
     restoring: tokio::sync::Mutex<()>,
 }
 
 /// To be called before the dashboard's mount, which takes everything else below `/pintle/v1`.
-pub(super) fn mount(api: &ApiServer, config: &Arc<ServerConfig>, parts: &Parts, group: &Group) {
+pub(super) fn mount(
+    api: &ApiServer,
+    config: &Arc<ServerConfig>,
+    parts: &Parts,
+    verifier: Arc<Verifier>,
+    group: &Group,
+) {
     let routes = Routes {
         config: Arc::clone(config),
         coordinator: Coordinator { parts: parts.clone(), api: api.clone() },
+        verifier,
         group: group.clone(),
         restoring: Default::default(),
     };
@@ -110,6 +119,7 @@ impl Routes {
             ("GET", admin_api::BACKUPS, None) => json(self.list_backups().await?),
             ("GET", admin_api::BACKUPS, Some(name)) => self.download_backup(name).await,
             ("POST", admin_api::BACKUPS, None) => Ok(self.save_backup(body).await),
+            ("POST", verification::ROUTE, None) => Ok(self.verify_backups()),
             ("POST", admin_api::BACKUP_SECRET, None) => json(self.backup_secret()?),
             ("POST", admin_api::RESTORES, None) => self.restore_namespace(user, decode(body).await?),
             ("GET", admin_api::USERS, None) => json(self.list_users().await?),

@@ -305,6 +305,7 @@ pub const BACKUP: &[Flag] = &[
     used("backup-keep", Kind::Number, "10", "number of backups to retain"),
     used("backup-history", Kind::Text, "24h", "how far back a point-in-time restore can go; 0 records no changes"),
     used("backup-history-size", Kind::Text, "2Gi", "disk space for recorded changes"),
+    used("backup-verify-interval", Kind::Text, "24h", "time between test restores of the backups; 0 for none"),
     used("backup-s3-url", Kind::Text, "", "bucket that gets a copy of backups and changes, such as s3://backups/prod"),
     used("backup-s3-endpoint", Kind::Text, "", "URL of an S3-compatible server; default: AWS"),
     used("backup-s3-region", Kind::Text, "us-east-1", "region of the bucket"),

@@ -136,6 +136,7 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
          membership::plan membership::changes membership::discovery membership::removal membership
          restore::plan restore::snapshot restore::replica restore::rotation restore::revocations restore::replay
          restore::lookup restore::newest_keys restore::recover restore::branch restore::takeover::plan restore::takeover
-         restore::stored restore::namespace::plan restore::namespace restore",
+         restore::stored restore::namespace::plan restore::namespace restore
+         verify::limits verify::plan verify::trial verify::child verify::service verify::monitor verify",
     ),
 ];
