@@ -25,9 +25,12 @@ use futures::future::try_join_all;
 use http::Method;
 use pintle_api::status::Status;
 use pintle_apiserver::UserInfo;
+use pintle_apiserver::types::MASTERS;
 use pintle_base::{clock, rng};
 use pintle_common::admin_api;
 use pintle_common::admin_client::segment;
+use pintle_common::https::Https;
+use pintle_common::pki::Subject;
 use serde_json::json;
 
 use self::packages::{Held, Packages};
@@ -166,7 +169,7 @@ pub async fn check_ready(parts: &Parts) -> anyhow::Result<()> {
         return Ok(());
     }
 
-    let (code, body) = parts.identity.https()?.get_at(&me.api, "/readyz").await?;
+    let (code, body) = api_client(parts)?.get_at(&me.api, "/readyz").await?;
     let body = String::from_utf8_lossy(&body);
     let failed: Vec<&str> = body.lines().filter(|line| line.starts_with("[-]")).collect();
     anyhow::ensure!(code == 200, "/readyz responds with {code}: {}", failed.join(", "));
@@ -203,20 +206,31 @@ pub async fn chunk(parts: &Parts, digest: &str, offset: u64) -> Result<Bytes, St
         return Ok(chunk);
     }
 
-    let https = parts.identity.https().map_err(internal)?;
+    let https = api_client(parts).map_err(internal)?;
     let path = format!("{}{}/{digest}-{offset}", admin_api::ROOT, wire::PACKAGES);
     let unreachable = parts.raft.peer_problems();
     let mut peers: Vec<_> = parts.raft.members().into_iter().map(|member| member.peer).collect();
     peers.retain(|peer| peer.id != parts.settings.me.id && !peer.api_addr.is_empty());
     peers.sort_by_key(|peer| unreachable.iter().any(|(id, _)| *id == peer.id));
 
+    let mut failures = Vec::new();
     for peer in peers {
-        if let Ok(Ok((200, chunk))) = clock::timeout(limits::REQUEST_TIMEOUT, https.get_at(&peer.api_addr, &path)).await
-        {
-            return Ok(chunk);
-        }
+        let failure = match clock::timeout(limits::REQUEST_TIMEOUT, https.get_at(&peer.api_addr, &path)).await {
+            Ok(Ok((200, chunk))) => return Ok(chunk),
+            Ok(Ok((code, _))) => format!("HTTP status {code}"),
+            Ok(Err(error)) => error.root_cause().to_string(),
+            Err(_) => "no response".to_owned(),
+        };
+        failures.push(format!("{}: {failure}", peer.name));
     }
-    Err(not_found("no reachable server has the package".to_owned()))
+    Err(not_found(format!("no server provides the package; {}", failures.join(", "))))
+}
+
+/// On the API port, a server's own certificate serves only to pass on the requests of users.
+fn api_client(parts: &Parts) -> anyhow::Result<Https> {
+    let authority = parts.identity.authority();
+    let subject = Subject { common_name: "system:pintle:upgrade", organizations: &[MASTERS], names: &[] };
+    Https::new(&authority, &authority.issue_for(&subject, Duration::from_secs(3600))?)
 }
 
 fn refused_here(parts: &Parts, error: &anyhow::Error) -> Status {
