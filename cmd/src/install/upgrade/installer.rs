@@ -27,11 +27,16 @@ pub(crate) fn run() -> Result<()> {
 
     let result = if job.order.may_install { begin_trial(&job) } else { prepare(&job) };
     // From its first moment, a trial records the outcome itself.
-    if !job.order.may_install || (result.is_err() && !state::exists(state::TRIAL)?) {
-        let error = result.as_ref().err().map(|error| format!("{error:#}"));
-        state::write(state::OUTCOME, &Outcome::of(&job.order, error))?;
+    if job.order.may_install && (result.is_ok() || state::exists(state::TRIAL)?) {
+        return result;
     }
-    result
+
+    // A refusal is an outcome, and does not leave the unit failed.
+    let error = result.err().map(|error| format!("{error:#}"));
+    if let Some(error) = &error {
+        tracing::error!(error, "this machine does not take the package");
+    }
+    state::write(state::OUTCOME, &Outcome::of(&job.order, error))
 }
 
 fn prepare(job: &Job) -> Result<()> {

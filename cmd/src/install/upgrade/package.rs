@@ -53,11 +53,18 @@ pub(crate) fn read(path: &Path, target: Option<&Path>) -> Result<Package> {
 }
 
 fn read_debian(mut archive: impl Read, target: Option<&Path>) -> Result<Package> {
+    let mut has_format = false;
     let mut control = String::new();
     loop {
         let (name, bytes) = read_member_header(&mut archive)?;
         let mut member = archive.by_ref().take(bytes);
         match name.as_str() {
+            "debian-binary" => {
+                let mut format = [0; 3];
+                member.read_exact(&mut format).map_err(damaged)?;
+                has_format = format == *b"2.0";
+            }
+            _ if !has_format => return Err(damaged(io::Error::other("its format is not 2.0"))),
             "control.tar.gz" => control = read_control(&mut member).map_err(damaged)?,
             "data.tar.gz" => {
                 let package = read_files(member, target)?;
