@@ -2,6 +2,10 @@
 //!
 //! `tests/data/server-db24b0b.tar.gz` holds the keys and the data directory of such a server, with one ConfigMap.
 //! `tests/data/record-server` wrote the sample of `98433dc5`, and describes it.
+//!
+//! `pintle upgrade apply` changes only machines with systemd, which `scripts/upgrade-apply` has. Its refusals are here.
+
+use std::env::consts::ARCH;
 
 use crate::operations::servers::{Servers, contains, refused};
 
@@ -181,4 +185,107 @@ fn restore_warns_of_an_upgrade_backup_without_keys() {
     let backup = servers.shell("ls a/data/backups/*-upgrade-*.backup").ok();
     let restored = servers.run(&format!("restore {} --directory a", backup.trim()));
     contains(&restored.stderr, "warning: this backup has no keys");
+}
+
+/// Writes the archive `file`, which describes itself as given. No machine of these tests would run its binary.
+fn package(servers: &Servers, file: &str, version: &str, format: u32, architecture: &str) {
+    let description = serde_json::json!({"version": version, "format": format, "architecture": architecture});
+    servers
+        .shell("mkdir -p root/usr/bin root/usr/share/pintle; head -c 2500000 /dev/urandom > root/usr/bin/pintle")
+        .ok();
+    servers.write("root/usr/share/pintle/build.json", &description.to_string());
+    servers.shell(&format!("tar -C root -czf {file} usr")).ok();
+}
+
+fn own_version(servers: &Servers) -> (String, u32) {
+    let own: serde_json::Value = serde_json::from_str(&servers.run("upgrade describe").ok()).expect("JSON");
+    let format = own["format"].as_u64().and_then(|format| u32::try_from(format).ok()).expect("a format");
+    (own["version"].as_str().expect("a version").to_owned(), format)
+}
+
+/// A server and a node, once the server has published its version.
+fn server_and_node() -> Servers {
+    let servers = Servers::found("a", "");
+    servers.add_node('w', 'a');
+    let (version, _) = own_version(&servers);
+    servers.until("the server has a record", || servers.at('a', "member list").stdout.contains(&version));
+    servers
+}
+
+#[test]
+fn apply_refuses_unfit_packages_and_names_machines_without_systemd() {
+    let servers = server_and_node();
+    let (version, format) = own_version(&servers);
+    let next = format!("{version}.next");
+    let apply = |line: &str| servers.at('a', &format!("upgrade apply {line}"));
+
+    package(&servers, "next", &next, format, ARCH);
+    servers.shell("head -c 2000000 next > cut; cp next flipped").ok();
+    servers.shell("printf 12345678 | dd of=flipped bs=1 seek=1000000 conv=notrunc").ok();
+    refused(apply("cut"), 2, "damaged");
+    refused(apply("flipped"), 2, "damaged");
+    refused(apply("a/server.yaml"), 2, "neither a .deb nor");
+    refused(apply("missing"), 2, "No such file");
+    refused(apply("next --parallel 0"), 2, "--parallel must be");
+
+    package(&servers, "distant", "99.0.0", format, ARCH);
+    refused(apply("distant"), 4, "one minor version at a time");
+    package(&servers, "older", &next, format - 1, ARCH);
+    refused(apply("older"), 4, "only a restore leads back");
+    assert!(!servers.path("a/data/packages").exists(), "a refused package is not uploaded");
+
+    package(&servers, "foreign", &next, format, "s390x");
+    let foreign = apply("foreign --partial");
+    contains(&foreign.stdout, "server a, node w: the package is for s390x");
+    refused(foreign, 4, "nothing has changed: no machine can take this package");
+
+    let by_hand = apply("next");
+    contains(&by_hand.stdout, "server a, node w: ");
+    contains(&by_hand.stdout, "replace its binary and restart it by hand");
+    refused(by_hand, 4, "nothing has changed");
+
+    package(&servers, "same", &version, format, ARCH);
+    contains(&apply("same").ok(), "2 of 2 servers and nodes run");
+}
+
+#[test]
+fn apply_needs_all_permissions() {
+    let servers = server_and_node();
+    let (version, format) = own_version(&servers);
+    package(&servers, "same", &version, format, ARCH);
+    servers.apply(
+        'a',
+        "---\n{apiVersion: rbac.authorization.k8s.io/v1, kind: ClusterRole, metadata: {name: delegate}, rules: [
+            {nonResourceURLs: ['*'], verbs: ['*']},
+            {apiGroups: [pintle.io, ''], resources: ['*'], verbs: ['*']},
+            {apiGroups: ['*'], resources: ['*'], verbs: [administer, get, list, create, update, patch, delete]}]}",
+    );
+    for (user, role) in [("bob", "delegate"), ("ann", "cluster-admin")] {
+        servers.kubectl('a', &format!("create clusterrolebinding {user} --clusterrole {role} --user {user}")).ok();
+        servers.until("the binding applies", || {
+            servers.kubectl('a', &format!("auth can-i create pods --as {user}")).code == 0
+        });
+    }
+
+    servers.write("null", "null");
+    let chunk = format!("/pintle/v1/cluster/packages/{}-0", "0".repeat(64));
+    let requests = [
+        "create -f null --raw /pintle/v1/cluster/rollouts".to_owned(),
+        "create -f null --raw /pintle/v1/cluster/rollouts/id".to_owned(),
+        format!("replace -f null --raw {chunk}"),
+        format!("get --raw {chunk}"),
+    ];
+    for user in ["--as bob", "--as system:node:w --as-group system:nodes"] {
+        for request in &requests {
+            contains(&servers.kubectl('a', &format!("{user} {request}")).stderr, "Forbidden");
+        }
+    }
+    let as_ann = servers.kubectl('a', &format!("--as ann {}", requests[2]));
+    assert_eq!(as_ann.ok().trim(), "4", "the upload is accepted");
+
+    // The annotation makes the agent ask, and it gets no order.
+    servers.kubectl('a', "annotate node w pintle.io/upgrade-check=forged-install").ok();
+    let ask = "--as system:node:w --as-group system:nodes create -f null --raw /pintle/v1/cluster/orders";
+    assert_eq!(servers.kubectl('a', ask).ok().trim(), "null");
+    contains(&servers.at('a', "upgrade apply same").ok(), "2 of 2");
 }
