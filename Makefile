@@ -19,7 +19,7 @@ PREVIOUS_BINARY = $(if $(PREVIOUS),"$(abspath $(PREVIOUS))",$$(scripts/build-rel
 .NOTPARALLEL:
 .PHONY: help setup link build build-dev up down check test test-all timings parts dashboard page screenshots pictures package previous release-check rust-api reference cel-conformance machines fuzz differential differential-api differential-controllers differential-authz differential-node foreign-clients \
 	failover operations jepsen availability bench bench-api bench-services bench-page bench-logs bench-scheduler bench-idle bench-node-idle node-churn bench-soak bench-scale bench-sim-nodes bench-store conformance e2e addons kubelets kubernetes-clients gateways operators corpus \
-	integration tenants ingress bench-ingress etcd-versions migration drill application-availability unpacked why-cases kube-prometheus upgrade outside
+	integration tenants ingress bench-ingress etcd-versions migration drill application-availability unpacked why-cases kube-prometheus upgrade upgrade-apply outside
 
 FIRST_TARGETS := up down test check test-all build package setup reference timings
 DESCRIBED := sed -n 's/^\([a-z0-9-]*\):.*\#\# \(.*\)/  make \1\t\2/p' Makefile | expand -t 26
@@ -86,6 +86,11 @@ machines: setup-machines setup-outside package ## Install the package on Debian 
 
 upgrade: setup-upgrade package ## Upgrade three servers of the last release with apt while clients write (PREVIOUS=binary); needs root
 	previous=$(PREVIOUS_BINARY) && scripts/upgrade "$$previous" $(DEB)
+
+upgrade-apply: setup-upgrade setup-tools ## Run `pintle upgrade apply` on three servers and two nodes under traffic (FROM=old.deb); needs root
+	$(if $(FROM),,PINTLE_COMMIT=previous $(MAKE) package && cp -L $(DEB) dist/previous.deb)
+	$(MAKE) package
+	scripts/upgrade-apply $(or $(FROM),dist/previous.deb) $(DEB)
 
 release-check: previous rust-api setup-run setup-test setup-upgrade setup-machines package ## Run the cluster, upgrade and machine tests against the package (PREVIOUS=last.deb); needs root
 	scripts/release-check "$(PREVIOUS)" $(DEB)
