@@ -111,9 +111,13 @@ impl Node {
 
         let runs_build = is_same_version(version, &rollout.build.version);
         let is_silent = self.is_ready.is_none() || rollout.silent.contains(&self.machine);
+        // A node that went down on trial shows the new version, and goes back when it boots.
+        let is_unfinished =
+            |report: &Report| matches!(report.state, State::Prepared | State::Busy(_) | State::Failed(_));
+        let may_go_back = self.report.as_ref().is_some_and(is_unfinished);
         match reported {
             Standing::FollowsServer if runs_build => Standing::Done,
-            Standing::Unreported if is_silent && runs_build => Standing::Done,
+            Standing::Unreported if is_silent && runs_build && !may_go_back => Standing::Done,
             Standing::Unreported | Standing::Busy(_) | Standing::Prepared if is_silent => {
                 Standing::Unable(format!("its agent does not respond; repeat this command when it does, or {BY_HAND}"))
             }
