@@ -3,6 +3,8 @@
 //! A server or an agent follows its orders by giving [`Job`]s to an installer in another process. An installation is a
 //! [`Trial`], which the previous build carries out and judges. Two builds read these files, so fields may only be added.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::wire::{Order, State};
@@ -104,6 +106,8 @@ pub struct Trial {
     pub boot_id: String,
     /// The units to restart, in this order.
     pub units: Vec<String>,
+    /// The invocation ID of each unit before the first change. A unit that still has it runs the previous build.
+    pub invocations: BTreeMap<String, String>,
     pub has_begun: bool,
     /// Why the machine goes back.
     pub failure: Option<String>,
@@ -149,6 +153,22 @@ pub struct Readiness {
     /// The checks in a row that it has passed.
     pub passed: u32,
     pub problem: String,
+    /// The number of checks so far, which tells a new result from an old one.
+    pub checks: u64,
+    /// Why the quorum that this server is part of may not survive its restart.
+    pub restart_risk: Option<String>,
+}
+
+/// Why a server must not restart now. `fresh` is its check from after the last change of files, if it has made one.
+///
+/// Going back must not depend on the new build, so then only a server that reports a risk is spared.
+pub fn restart_obstacle(fresh: Option<&Readiness>, is_going_back: bool) -> Option<String> {
+    match fresh {
+        Some(Readiness { restart_risk: Some(risk), .. }) => Some(risk.clone()),
+        Some(_) => None,
+        None if is_going_back => None,
+        None => Some("the running server does not report on the others".to_owned()),
+    }
 }
 
 #[derive(Debug, PartialEq, Eq)]

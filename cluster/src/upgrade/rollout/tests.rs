@@ -211,7 +211,7 @@ fn status_mentions_rollout_until_it_no_longer_matters() {
 
 #[test]
 fn only_lasting_readiness_of_the_current_process_counts() {
-    let ready = Readiness { invocation: "now".to_owned(), version: NEW.to_owned(), passed: 10, problem: String::new() };
+    let ready = Readiness { invocation: "now".to_owned(), version: NEW.to_owned(), passed: 10, ..Readiness::default() };
     let judge = |readiness: Readiness, crashes| machine::judge(Some(&readiness), NEW, "now", crashes);
     assert_eq!(judge(ready.clone(), 0), Verdict::Ready);
     assert_eq!(judge(ready.clone(), 3), Verdict::Crashes);
@@ -220,5 +220,28 @@ fn only_lasting_readiness_of_the_current_process_counts() {
     let old = Readiness { version: OLD.to_owned(), ..ready.clone() };
     for readiness in [earlier, old, Readiness { passed: 9, ..ready }] {
         assert!(matches!(judge(readiness, 0), Verdict::Pending(_)));
+    }
+}
+
+#[test]
+fn server_restarts_only_while_the_quorum_can_spare_it() {
+    let spare = Readiness::default();
+    let needed = Readiness { restart_risk: Some("server c does not respond".to_owned()), ..Readiness::default() };
+    for is_going_back in [false, true] {
+        assert_eq!(machine::restart_obstacle(Some(&spare), is_going_back), None);
+        assert_eq!(machine::restart_obstacle(Some(&needed), is_going_back), needed.restart_risk);
+        assert_eq!(machine::restart_obstacle(None, is_going_back).is_none(), is_going_back);
+    }
+}
+
+#[test]
+fn node_that_went_down_on_trial_does_not_count_as_upgraded() {
+    for (state, wanted) in [(State::Busy("installing".to_owned()), "add --partial"), (State::Installed, "Installing")] {
+        let found = outcome(|cluster, _| {
+            cluster.nodes[0].version = Some(NEW.to_owned());
+            cluster.nodes[0].is_ready = None;
+            cluster.nodes[0].report = Some(Report { rollout: "earlier".to_owned(), state });
+        });
+        contains(&found, wanted);
     }
 }

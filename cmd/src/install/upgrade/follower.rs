@@ -3,6 +3,7 @@
 //! Invariant: orders are handled one after the other, so a report covers every job that an earlier order has started.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
@@ -15,6 +16,7 @@ use pintle_cluster::upgrade::rollout::machine::{self, Action, Job, Readiness};
 use pintle_cluster::upgrade::rollout::packages::{Held, Packages};
 use pintle_cluster::upgrade::rollout::wire::{Build, Order, Report, State};
 use pintle_node::UpgradeHook;
+use tokio::sync::Notify;
 
 use super::link::Link;
 use super::{host, limits, state};
@@ -25,8 +27,9 @@ pub(crate) fn start_for_server(parts: &Parts, group: &Group) {
 }
 
 fn start(link: Link, data_dir: &Path, group: &Group) {
-    group.spawn_until_stopped("upgrade-readiness", report_readiness(link.clone()));
-    let follower = Follower { link, packages: Packages::new(data_dir) };
+    let is_working = Arc::new(Notify::new());
+    group.spawn_until_stopped("upgrade-readiness", report_during_trials(link.clone(), Arc::clone(&is_working)));
+    let follower = Follower { link, packages: Packages::new(data_dir), is_working };
     group.spawn_until_stopped("upgrade-follower", follower.run());
 }
 
@@ -43,6 +46,8 @@ pub(crate) fn start_for_agent(hook: UpgradeHook, data_dir: PathBuf, group: &Grou
 struct Follower {
     link: Link,
     packages: Packages,
+    /// Notified while the installer runs, which may begin a trial.
+    is_working: Arc<Notify>,
 }
 
 enum Fetched {
@@ -106,6 +111,9 @@ impl Follower {
         let unit = self.link.unit();
         let build = order.build.clone();
         let local = blocking(move || host::observe(unit, &build)).await?;
+        if local.is_working {
+            self.is_working.notify_one();
+        }
 
         let running = VERSION.to_owned();
         let job = match machine::follow(order, &local) {
@@ -160,6 +168,7 @@ impl Follower {
     async fn clean_up(&self) -> Result<Option<Duration>> {
         let unit = self.link.unit();
         if !blocking(move || host::clean_up(unit)).await? {
+            self.is_working.notify_one();
             return Ok(Some(limits::RETRY));
         }
 
@@ -178,11 +187,18 @@ async fn sleep_if_some(pause: Option<Duration>) {
     }
 }
 
-/// Tells the trial that has started this process, if any, whether it is ready.
-async fn report_readiness(link: Link) {
-    let unit = link.unit();
+async fn report_during_trials(link: Link, is_working: Arc<Notify>) {
     let invocation = std::env::var("INVOCATION_ID").unwrap_or_default();
     let mut readiness = Readiness { invocation, version: VERSION.to_owned(), ..Readiness::default() };
+    loop {
+        report_readiness(&link, &mut readiness).await;
+        is_working.notified().await;
+    }
+}
+
+/// Tells a trial, for as long as there is one, whether this process is ready, and whether it may restart.
+async fn report_readiness(link: &Link, readiness: &mut Readiness) {
+    let unit = link.unit();
 
     // After an error, this may still be the process that a trial waits for.
     while blocking(move || host::is_on_trial(unit)).await.unwrap_or(true) {
@@ -197,6 +213,8 @@ async fn report_readiness(link: Link) {
                 readiness.problem = format!("{error:#}");
             }
         }
+        readiness.restart_risk = link.risk_to_quorum().await;
+        readiness.checks += 1;
 
         let current = readiness.clone();
         if let Err(error) = blocking(move || state::write_readiness(unit, &current)).await {

@@ -12,6 +12,8 @@ pub(super) const ORDER_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) const NODE_SETTLE: Duration = Duration::from_millis(250);
 /// The timeout of one check of readiness.
 pub(super) const READY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a trial waits for the running server's word on the others. It covers two checks that time out.
+pub(super) const CLEARANCE_TIMEOUT: Duration = Duration::from_secs(45);
 /// The time in which a new binary must describe itself.
 pub(super) const DESCRIBE_SECONDS: &str = "60";
 /// The time for one run of dpkg, whose scripts may hang.

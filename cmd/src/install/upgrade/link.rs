@@ -90,6 +90,13 @@ impl Link {
         }
     }
 
+    /// Like [`Self::restart_risk`], but only for a server that is part of a quorum. Any other has none to lose.
+    pub(super) async fn risk_to_quorum(&self) -> Option<String> {
+        let Self::Server(parts) = self else { return None };
+        parts.store.read_barrier().await.ok()?;
+        rollout::restart_risk(parts).await
+    }
+
     /// Fails unless this process does its job in the cluster.
     pub(super) async fn check_ready(&self) -> Result<()> {
         // A build that cannot get orders could not be replaced by this command.

@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 use pintle_base::clock::{self, Instant};
 use pintle_base::durable;
-use pintle_cluster::upgrade::rollout::machine::{self, Outcome, Trial, TrialAction, Verdict};
+use pintle_cluster::upgrade::rollout::machine::{self, Outcome, Readiness, Trial, TrialAction, Verdict};
 use pintle_cluster::upgrade::rollout::wire::Order;
 
 use super::staged::Staged;
@@ -79,6 +79,9 @@ pub(crate) fn run() -> Result<()> {
 }
 
 fn install(trial: &mut Trial) -> Result<()> {
+    for unit in &trial.units {
+        trial.invocations.insert(unit.clone(), Properties::of(unit)?.get("InvocationID").to_owned());
+    }
     trial.has_begun = true;
     state::write(state::TRIAL, trial)?;
 
@@ -87,6 +90,10 @@ fn install(trial: &mut Trial) -> Result<()> {
     Staged::load()?.install_new()?;
     files::sync(&["/usr/bin"])?;
     systemctl(&["daemon-reload"])?;
+
+    if trial.units.iter().any(|unit| unit == units::SERVER) {
+        await_clearance(Some(clock::now() + trial.order.options.timeout()))?;
+    }
 
     let deadline = clock::now() + trial.order.options.timeout();
     let mut restarted = Vec::new();
@@ -111,9 +118,17 @@ fn revert(trial: &mut Trial, failure: String) -> Result<()> {
     systemctl(&["daemon-reload"])?;
 
     // Each unit is restarted even if the one before is not ready, as when this machine has lost the others.
-    let deadline = clock::now() + trial.order.options.timeout();
     let mut problem = None;
     for unit in &trial.units {
+        let now = Properties::of(unit)?;
+        if now.is_active() && trial.invocations.get(unit).is_some_and(|before| before == now.get("InvocationID")) {
+            continue;
+        }
+        if unit == units::SERVER {
+            await_clearance(None)?;
+        }
+
+        let deadline = clock::now() + trial.order.options.timeout();
         let waited = wait(&mut [Restarted::restart(unit)?], VERSION, deadline);
         problem = problem.or(waited.err());
     }
@@ -121,6 +136,41 @@ fn revert(trial: &mut Trial, failure: String) -> Result<()> {
     let problem = problem.map(|error| format!(", but {error:#}")).unwrap_or_default();
     record(trial, Some(format!("{failure}; the machine is back on {VERSION}{problem}")));
     Ok(())
+}
+
+/// Waits until the quorum can spare this server: another may have failed since its turn began. Going back has no
+/// `deadline`.
+fn await_clearance(deadline: Option<Instant>) -> Result<()> {
+    let mut last_obstacle = String::new();
+    while let Some(obstacle) = machine::restart_obstacle(fresh_readiness()?.as_ref(), deadline.is_none()) {
+        if deadline.is_some_and(|deadline| clock::now() > deadline) {
+            bail!("the server was not restarted, because {obstacle}");
+        }
+        if obstacle != last_obstacle {
+            tracing::warn!(reason = obstacle, "the server's restart waits");
+        }
+        last_obstacle = obstacle;
+        std::thread::sleep(limits::POLL_INTERVAL);
+    }
+    Ok(())
+}
+
+/// The result of a check that the server has begun after this call. `None` if it is down, crashes or hangs.
+fn fresh_readiness() -> Result<Option<Readiness>> {
+    let server = Properties::of(units::SERVER)?;
+    let invocation = server.get("InvocationID");
+    let current = || state::readiness(units::SERVER).filter(|found| found.invocation == invocation);
+    // The next check to end may have begun already.
+    let wanted = current().map_or(0, |found| found.checks) + 2;
+
+    let deadline = clock::now() + limits::CLEARANCE_TIMEOUT;
+    while server.get("ActiveState") == "active" && clock::now() < deadline {
+        if let Some(found) = current().filter(|found| found.checks >= wanted) {
+            return Ok(Some(found));
+        }
+        std::thread::sleep(limits::POLL_INTERVAL);
+    }
+    Ok(None)
 }
 
 /// Retries, because the next start of this process would restart the services once more.
