@@ -30,8 +30,16 @@ pub(crate) struct Stored {
 /// Unpacks a whole backup into one directory, so the caller runs one restore at a time.
 pub(crate) async fn namespace_at(parts: &Parts, namespace: &str, time: Timestamp) -> Result<Stored> {
     let scratch = Scratch::new(parts.settings.data_dir.join("restore"))?;
-    let moment = flush_until(parts, time).await?;
+    let moment = moment(parts, time);
+    let mut problems = Vec::new();
+    match flush(parts, time).await {
+        Ok(()) => (),
+        Err(error) if moment == Moment::Latest => return Err(error),
+        // Another server may have recorded the moment, which the catalogue will tell.
+        Err(error) => problems.push(format!("{error:#}")),
+    }
     let (mut recovery, unlisted) = open(parts, &scratch).await?;
+    problems.extend(unlisted);
 
     // Old servers that a restore could not reach may have gone on writing to the bucket.
     let own = parts.backups.origin().history.map(HistoryId);
@@ -43,8 +51,8 @@ pub(crate) async fn namespace_at(parts: &Parts, namespace: &str, time: Timestamp
     let is_own = |key: &[u8]| is_wanted(namespace, key);
     let (found, newest) = match recovery.find_with_keys(&wanted, &is_own).await {
         Ok(found) => found,
-        Err(error) if unlisted.is_empty() => return Err(error),
-        Err(error) => bail!("{error:#}. Some copies were not searched: {}", unlisted.join("; ")),
+        Err(error) if problems.is_empty() => return Err(error),
+        Err(error) => bail!("{error:#}. Also: {}", problems.join("; ")),
     };
     let warnings = [recovery.damage_warnings(), found.warnings].concat();
 
@@ -80,7 +88,7 @@ pub(crate) async fn writes_after(
 ) -> Result<Vec<(Bytes, Bytes)>> {
     let Moment::At(time) = moment(parts, time) else { return Ok(Vec::new()) };
     let scratch = Scratch::new(parts.settings.data_dir.join("restore"))?;
-    flush_until(parts, Timestamp::MAX).await?;
+    flush(parts, Timestamp::MAX).await?;
     let (mut recovery, _) = open(parts, &scratch).await?;
 
     recovery.history = parts.backups.origin().history.map(HistoryId);
@@ -111,18 +119,9 @@ fn moment(parts: &Parts, time: Timestamp) -> Moment {
 }
 
 /// Has this server write the changes up to `time` to its files.
-async fn flush_until(parts: &Parts, time: Timestamp) -> Result<Moment> {
-    let moment = moment(parts, time);
-    if parts.backups.settings.history.is_zero() {
-        ensure!(moment != Moment::Latest, "this server records no changes (backup: history is 0)");
-        return Ok(moment);
-    }
-
-    match (parts.backups.flush(time).await, moment) {
-        (Err(error), Moment::Latest) => Err(error),
-        // Another server may have recorded the moment, which the catalogue will tell.
-        _ => Ok(moment),
-    }
+async fn flush(parts: &Parts, time: Timestamp) -> Result<()> {
+    ensure!(!parts.backups.settings.history.is_zero(), "this server records no changes (backup: history is 0)");
+    parts.backups.flush(time).await
 }
 
 /// Also returns why some locations could not be listed.

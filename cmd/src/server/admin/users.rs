@@ -87,6 +87,7 @@ impl Routes {
             .await
             .map_err(no_quorum)?;
         tracing::info!(user = name, "revoked a user's certificates");
+        self.parts().backups.save_revocation().await;
         let bound = self.bound_users().await;
 
         // As the server: callers may have revoked themselves.
