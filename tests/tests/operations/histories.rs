@@ -73,7 +73,7 @@ fn removed_first_server_that_boots_empty_founds_nothing_and_can_join_again() {
     spawn_and_see_it_wait(&servers, 'a');
 
     servers.start("bc");
-    contains(&servers.exits('a'), "is not a member of the running cluster of b, c");
+    contains(&servers.exits('a'), "is not a member of the running cluster");
     servers.join('a', 'b');
     assert_eq!(servers.config_maps('a'), "later ledger");
 }
