@@ -17,9 +17,9 @@ fn store(servers: &Servers, line: &str) {
     credentials::store(servers, 'a', "a/admin.kubeconfig", line).ok();
 }
 
-/// The path of the first file of server `a` that matches `pattern`.
-fn first_file(servers: &Servers, pattern: &str) -> String {
-    servers.shell(&format!("ls a/data/backups/{pattern} | head -n 1")).ok().trim().to_owned()
+/// The path of the newest file of server `a` that matches `pattern`.
+fn last_file(servers: &Servers, pattern: &str) -> String {
+    servers.shell(&format!("ls a/data/backups/{pattern} | tail -n 1")).ok().trim().to_owned()
 }
 
 #[test]
@@ -35,7 +35,10 @@ fn verify_reads_every_object_and_file_and_leaves_nothing_behind() {
     servers.apply('a', &format!("---\n{CRD}"));
     servers.apply('a', "---\n{apiVersion: example.com/v1, kind: Thing, metadata: {name: one}}");
     servers.at('a', "backup save").ok();
+    // A backup serves only the moments after its name, which is rounded up to a second.
+    servers.shell("sleep 2").ok();
     let healthy = now();
+    servers.create('a', "closes-the-segment");
     servers.until("that moment is recorded", || verify(&format!("a/data/backups --to {healthy}")).code == 0);
     contains(&verify("a/data/backups").stderr, "1 of them encrypted");
     refused(verify("a/data/backups --to 2001-01-01T00:00:00Z"), 3, "cannot be restored");
@@ -53,9 +56,9 @@ fn verify_reads_every_object_and_file_and_leaves_nothing_behind() {
     assert!(!format!("{failed:?}").contains("hunter2"), "{failed:?}");
     refused(failed, 1, "/registry/secrets/default/lost (no known key decrypts it");
 
-    // The later backup makes these files unnecessary for the moment.
+    // That moment needs neither the first backup nor the last changes.
     servers.stop("a");
-    let files = [first_file(&servers, "changes/*.changes"), first_file(&servers, "*-scheduled-*")];
+    let files = [last_file(&servers, "changes/*.changes"), last_file(&servers, "*-scheduled-*")];
     servers.shell(&format!("truncate --size=-1 {}", files.join(" "))).ok();
     let damaged = verify(&format!("a/data/backups --to {healthy}"));
     for file in &files {
@@ -92,7 +95,7 @@ fn failed_verification_is_an_alert_until_one_succeeds_also_across_a_restart() {
     contains(&servers.at('a', "backup verify").ok(), "is intact");
     servers.until("the status shows it", || servers.at('a', "status").stdout.contains(VERIFIED));
 
-    let file = first_file(&servers, "*-scheduled-*");
+    let file = last_file(&servers, "*-scheduled-*");
     servers.shell(&format!("truncate --size=-1 {file}")).ok();
     refused(servers.at('a', "backup verify"), 1, "take a new backup, and delete them");
     servers.stop("a");
@@ -126,7 +129,8 @@ fn servers_verify_the_bucket_on_schedule_and_repair_their_files() {
     }
 
     servers.stop("c");
-    let segment = weed.files().into_iter().find(|name| name.ends_with("-c.changes")).expect("a segment");
+    let segment =
+        weed.files().into_iter().find(|name| name.starts_with("changes/") && name.contains("-c_h")).expect("a segment");
     weed.damage(&segment);
     let damaged = verify();
     contains(&damaged.stdout, &format!("damaged: {segment}"));
@@ -161,7 +165,7 @@ fn standalone_store_verifies_on_schedule_and_reports_it_as_metrics() {
     });
     servers.until("nothing fails", || metric("failing_jobs") == Some(0.0));
 
-    servers.shell(&format!("truncate --size=-1 {}", first_file(&servers, "*.backup"))).ok();
+    servers.shell(&format!("truncate --size=-1 {}", last_file(&servers, "*.backup"))).ok();
     servers.until("the verification fails", || metric("failing_jobs") == Some(1.0));
     contains(&servers.read("a.log"), "backup verification failed");
 }
