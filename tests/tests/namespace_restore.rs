@@ -12,6 +12,12 @@ use serde_json::{Value, json};
 /// Of the disk for volumes. The agent keeps deleted ones while half of it is free.
 const DISK_MEBIBYTES: usize = 256;
 
+const REFUSE_VOLUMES: &str = "---
+{apiVersion: admissionregistration.k8s.io/v1, kind: ValidatingWebhookConfiguration, metadata: {name: refuse}, webhooks: [
+ {name: refuse.example.com, clientConfig: {service: {namespace: default, name: absent}}, sideEffects: None,
+  admissionReviewVersions: [v1], rules: [{apiGroups: [''], apiVersions: [v1], operations: [CREATE], resources: [persistentvolumes]}]}]}
+";
+
 /// Starts a cluster whose node has a small disk for volumes, so that this machine's free space does not matter.
 fn start(name: &str) -> Cluster {
     let cluster = Cluster::up_steady(name, &["--port", "0", "--servers", "1", "--agents", "1"]);
@@ -203,6 +209,14 @@ fn deleted_volume_is_only_for_a_restore_and_only_while_there_is_room() {
     let refused = restore(&cluster, moment_of_copy, &[]);
     assert!(refused.stdout.contains("only an earlier volume of that name"), "{refused:?}");
     restore(&cluster, moment, &["--dry-run"]).ok();
+
+    println!("step: a restore that cannot create the PV leaves the volume among the deleted ones");
+    cluster.kubectl_with(&["create", "-f", "-"], REFUSE_VOLUMES).ok();
+    let failed = restore(&cluster, moment, &[]);
+    assert!(failed.stdout.contains("create its PersistentVolume"), "{failed:?}");
+    assert_eq!(count_kept(&cluster), 1);
+    cluster.kubectl(&["delete", "validatingwebhookconfiguration", "refuse"]).ok();
+    delete_shop(&cluster);
 
     println!("step: the volume is discarded when its disk fills");
     fs::write(volumes(&cluster).join("filler"), vec![1; (DISK_MEBIBYTES * 3 / 4) << 20]).expect("write");

@@ -254,3 +254,61 @@ fn restore_is_refused_if_the_data_of_a_pvc_is_gone() {
     contains(&servers.at('a', &format!("{restore} --allow-empty-volumes")).ok(), "EMPTY");
     assert_eq!(get(&servers, 'a', "pvc orders", "{.kind}{.spec.volumeName}"), "PersistentVolumeClaim");
 }
+
+/// A StatefulSet whose pod keeps its revision, and a pod that owns its PVC.
+const DATABASE: &str = "
+{apiVersion: v1, kind: Namespace, metadata: {name: shop}}
+---
+{apiVersion: apps/v1, kind: StatefulSet, metadata: {name: db, namespace: shop}, spec: {
+ updateStrategy: {rollingUpdate: {partition: 1}}, selector: {matchLabels: {app: db}},
+ template: {metadata: {labels: {app: db}}, spec: {containers: [{name: m, image: old}]}},
+ volumeClaimTemplates: [{metadata: {name: data}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}]}}
+---
+{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: work, namespace: shop},
+ spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}
+---
+{apiVersion: v1, kind: Pod, metadata: {name: driver, namespace: shop},
+ spec: {containers: [{name: m, image: i}], volumes: [{name: work, persistentVolumeClaim: {claimName: work}}]}}
+---
+{apiVersion: v1, kind: ConfigMap, metadata: {name: unwanted, namespace: shop}}
+";
+
+#[test]
+fn pods_come_back_with_their_revision_and_the_volumes_that_they_used() {
+    let servers = Servers::found("a", "");
+    let kubectl = |line: &str| servers.kubectl('a', &format!("-n shop {line}")).ok();
+    let get = |what: &str, path: &str| get(&servers, 'a', what, path);
+    servers.add_node('w', 'a');
+    servers.apply('a', DATABASE);
+    let is_running = || get("pods", "{.items[*].status.phase}") == "Running Running";
+    servers.until("the pods run", is_running);
+
+    let owner = format!(
+        r#"{{"apiVersion":"v1","kind":"Pod","name":"driver","uid":"{}"}}"#,
+        get("pod driver", "{.metadata.uid}")
+    );
+    kubectl(&format!(r#"patch pvc work -p {{"metadata":{{"ownerReferences":[{owner}]}}}}"#));
+    kubectl("delete pvc data-db-0 --wait=false");
+    kubectl("set image statefulset/db m=new");
+    servers.until("the change is seen", || get("statefulset db", "{.status.observedGeneration}") == "2");
+    let volumes = get("pvc", "{..volumeName}");
+    let restore = format!("restore --namespace shop --to {}", now());
+    servers.kubectl('a', "delete namespace shop").ok();
+
+    refused(servers.at('a', &format!("{restore} --skip persistentvolumeclaim/data-db-0")), 1, "--allow-empty-volumes");
+
+    // A continued restore skips the same objects.
+    add_webhook(&servers, "statefulsets", &json!({"service": {"namespace": "default", "name": "absent"}}));
+    refused(servers.at('a', &format!("{restore} --skip configmap/unwanted")), 1, "controllers stay paused");
+    remove_webhook(&servers, 'a');
+    servers.at('a', &restore).ok();
+
+    servers.until("the pods run again", is_running);
+    assert_eq!(get("configmaps", "{.items[*].metadata.name}"), "kube-root-ca.crt");
+    assert_eq!(get("pvc", "{..volumeName}"), volumes);
+    assert_eq!(get("pod db-0", "{.spec.containers[0].image}"), "old");
+
+    let restore = format!("restore --namespace shop --to {}", now());
+    kubectl("delete statefulset db");
+    contains(&servers.at('a', &restore).stdout, "its partition held pods at an older revision");
+}

@@ -10,15 +10,15 @@ use pintle_base::clock::{self, Instant};
 use serde_json::{Value, json};
 
 use super::api::Api;
-use super::plan::{PAUSED_UNTIL, RESTORING_TO, is_terminating, items, text};
+use super::plan::{PAUSED_UNTIL, RESTORE_SKIPS, RESTORING_TO, is_terminating, items, text};
 use crate::limits;
 
 /// The field manager of the writes that are no part of a restored object.
 pub(super) const MANAGER: &str = "pintle";
 
-/// Refuses a namespace that cannot be restored to `time` now.
-pub(super) async fn check(api: &Api<'_>, namespace: &str, time: Timestamp) -> Result<()> {
-    let Some(live) = api.get(&path(namespace)).await? else { return Ok(()) };
+/// Refuses a namespace that cannot be restored to `time` now. Returns what an unfinished restore was told to skip.
+pub(super) async fn check(api: &Api<'_>, namespace: &str, time: Timestamp) -> Result<Vec<String>> {
+    let Some(live) = api.get(&path(namespace)).await? else { return Ok(Vec::new()) };
     ensure!(
         !is_terminating(&live),
         "namespace {namespace} is still being deleted; run this command again when it is gone"
@@ -32,7 +32,17 @@ pub(super) async fn check(api: &Api<'_>, namespace: &str, time: Timestamp) -> Re
              with: kubectl annotate namespace {namespace} {RESTORING_TO}- {PAUSED_UNTIL}-"
         );
     }
-    Ok(())
+
+    match live["metadata"]["annotations"][RESTORE_SKIPS].as_str() {
+        Some(skips) if is_marked(&live) => {
+            serde_json::from_str(skips).with_context(|| format!("read the annotation {RESTORE_SKIPS} of {namespace}"))
+        }
+        _ => Ok(Vec::new()),
+    }
+}
+
+pub(super) fn is_paused(namespace: &Value) -> bool {
+    annotation(namespace, PAUSED_UNTIL).is_some_and(|until| until > Timestamp::now())
 }
 
 pub(super) fn is_marked(namespace: &Value) -> bool {
@@ -44,14 +54,17 @@ pub(super) struct Marker<'a> {
     api: &'a Api<'a>,
     path: String,
     time: Timestamp,
+    /// The value of [`RESTORE_SKIPS`].
+    skips: Option<String>,
     is_set: bool,
     /// When the pause was last extended, while there is one.
     renewed: Option<Instant>,
 }
 
 impl<'a> Marker<'a> {
-    pub fn new(api: &'a Api<'a>, namespace: &str, time: Timestamp) -> Self {
-        Self { api, path: path(namespace), time, is_set: false, renewed: None }
+    pub fn new(api: &'a Api<'a>, namespace: &str, time: Timestamp, skips: &[String]) -> Self {
+        let skips = (!skips.is_empty()).then(|| json!(skips).to_string());
+        Self { api, path: path(namespace), time, skips, is_set: false, renewed: None }
     }
 
     pub fn is_paused(&self) -> bool {
@@ -63,14 +76,18 @@ impl<'a> Marker<'a> {
         let annotations = &mut namespace["metadata"]["annotations"];
         annotations[RESTORING_TO] = json!(self.time);
         annotations[PAUSED_UNTIL] = json!(pause_end());
+        if let Some(skips) = &self.skips {
+            annotations[RESTORE_SKIPS] = json!(skips);
+        }
     }
 
     /// Marks the Namespace, which exists, and extends its pause if it has one.
     pub async fn set(&mut self) -> Result<()> {
         let live = self.api.get(&self.path).await?.context("the namespace was deleted during the restore")?;
-        let is_paused = annotation(&live, PAUSED_UNTIL).is_some_and(|until| until > Timestamp::now());
+        let is_paused = is_paused(&live);
 
-        let annotations = json!({RESTORING_TO: self.time, PAUSED_UNTIL: is_paused.then(pause_end)});
+        let annotations =
+            json!({RESTORING_TO: self.time, RESTORE_SKIPS: self.skips, PAUSED_UNTIL: is_paused.then(pause_end)});
         match self.api.patch(&self.path, MANAGER, &json!({"metadata": {"annotations": annotations}})).await {
             // Restoring objects into a namespace needs no permission to change the Namespace.
             Err(status) if status.code == 403 && !is_marked(&live) => return Ok(()),
@@ -106,20 +123,22 @@ impl<'a> Marker<'a> {
     /// Lets the controllers work.
     pub async fn end_pause(&mut self) -> Result<()> {
         if self.renewed.take().is_some() {
-            self.remove(PAUSED_UNTIL).await.context("resume the namespace's controllers")?;
+            self.annotate(json!({PAUSED_UNTIL: null})).await.context("resume the namespace's controllers")?;
         }
         Ok(())
     }
 
     pub async fn clear(self) -> Result<()> {
         if self.is_set {
-            self.remove(RESTORING_TO).await.context("mark the restore as finished")?;
+            self.annotate(json!({RESTORING_TO: null, RESTORE_SKIPS: null}))
+                .await
+                .context("mark the restore as finished")?;
         }
         Ok(())
     }
 
-    async fn remove(&self, annotation: &str) -> Result<()> {
-        self.api.patch(&self.path, MANAGER, &json!({"metadata": {"annotations": {annotation: null}}})).await?;
+    async fn annotate(&self, annotations: Value) -> Result<()> {
+        self.api.patch(&self.path, MANAGER, &json!({"metadata": {"annotations": annotations}})).await?;
         Ok(())
     }
 }

@@ -71,11 +71,20 @@ pub enum Outcome {
 
 impl Coordinator {
     /// Unpacks a whole backup into one directory, so the caller runs one restore at a time.
-    pub async fn restore_namespace(&self, user: UserInfo, request: Request) -> Result<Report> {
+    pub async fn restore_namespace(&self, user: UserInfo, mut request: Request) -> Result<Report> {
         let api = Api::new(self, user);
-        marker::check(&api, &request.namespace, request.time).await?;
+        let mut earlier_skips = marker::check(&api, &request.namespace, request.time).await?;
 
-        let moment = Moment::read(&self.parts, &request.namespace, request.time).await?;
+        let mut moment = Moment::read(&self.parts, &request.namespace, request.time).await?;
+        survey::check_patterns(&moment, &request.skip)?;
+
+        // The command that the Namespace's condition suggests has no options.
+        earlier_skips.retain(|pattern| !request.skip.contains(pattern));
+        if !earlier_skips.is_empty() {
+            moment.warnings.push(format!("as in the unfinished restore, this skips {}", earlier_skips.join(", ")));
+            request.skip.extend(earlier_skips);
+        }
+
         let survey = Survey::take(&api, moment, &request).await?;
         if request.dry_run && !request.apply {
             return Ok(survey.forecast());

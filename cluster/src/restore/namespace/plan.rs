@@ -14,6 +14,8 @@ use serde_json::Value;
 pub const RESTORING_TO: &str = "pintle.io/restoring-to";
 /// The annotation of a Namespace with the time at which its controllers resume.
 pub const PAUSED_UNTIL: &str = "pintle.io/paused-until";
+/// The annotation of a Namespace with the `--skip` patterns of an unfinished restore, as a JSON list.
+pub const RESTORE_SKIPS: &str = "pintle.io/restore-skips";
 
 /// What no workload may start without, in the order of creation. A token Secret needs its account, and a binding its
 /// Role. A LimitRange would reject the PVCs that predate it.
@@ -156,7 +158,7 @@ impl Old {
     fn is_derived(&self) -> bool {
         let labels = &self.object["metadata"]["labels"];
         let is_controlled = self.controller().is_some();
-        let has_pod_as_owner = self.owners().iter().any(is_pod);
+        let annotations = &self.object["metadata"]["annotations"];
         self.is("v1", "events")
             || self.is("coordination.k8s.io/v1", "leases")
             || self.resource == "podcertificaterequests"
@@ -164,7 +166,44 @@ impl Old {
             || (self.is("v1", "endpoints") && !labels["endpoints.kubernetes.io/managed-by"].is_null())
             || (is_controlled && (self.is("v1", "pods") || self.is("discovery.k8s.io/v1", "endpointslices")))
             // A pod does not start with a claim that was made for its predecessor.
-            || (has_pod_as_owner && matches!(self.resource.as_str(), "persistentvolumeclaims" | "resourceclaims"))
+            || (self.resource == "resourceclaims" && !annotations["resource.kubernetes.io/pod-claim-name"].is_null())
+    }
+
+    pub fn is_claim(&self) -> bool {
+        self.is("v1", "persistentvolumeclaims")
+    }
+
+    /// The names of the PVCs that a controller makes for this pod's ephemeral volumes.
+    fn ephemeral_claims(&self) -> Vec<String> {
+        let volumes = items(&self.object["spec"]["volumes"]).iter().filter(|volume| !volume["ephemeral"].is_null());
+        volumes.map(|volume| format!("{}-{}", self.name(), text(&volume["name"]))).collect()
+    }
+
+    /// Whether its controller may create an empty PVC in place of a missing `claim`.
+    pub fn recreates(&self, claim: &Self) -> bool {
+        if self.is_custom() {
+            return claim.owners().iter().any(|owner| owner["uid"] == self.uid());
+        }
+
+        let is_its_template = |template: &Value| {
+            let prefix = format!("{}-{}-", text(&template["metadata"]["name"]), self.name());
+            claim.name().strip_prefix(&prefix).is_some_and(|ordinal| ordinal.parse::<u32>().is_ok())
+        };
+        items(&self.object["spec"]["volumeClaimTemplates"]).iter().any(is_its_template)
+    }
+
+    /// The revision at which a StatefulSet's partition holds some pods, if it differs from the template's. Only the
+    /// status names it.
+    pub fn held_revision(&self) -> Option<&str> {
+        let status = &self.object["status"];
+        let partition = self.object["spec"]["updateStrategy"]["rollingUpdate"]["partition"].as_i64().unwrap_or(0);
+        if !self.is("apps/v1", "statefulsets")
+            || partition <= 0
+            || status["currentRevision"] == status["updateRevision"]
+        {
+            return None;
+        }
+        status["currentRevision"].as_str()
     }
 
     /// Returns the reason why the object must not be recreated, if it shows one itself.
@@ -217,9 +256,10 @@ impl Old {
         let assigned =
             ["uid", "resourceVersion", "generation", "creationTimestamp", "managedFields", "ownerReferences"];
         remove(&mut body, "/metadata", &assigned);
+        remove(&mut body, "/metadata", &["deletionTimestamp", "deletionGracePeriodSeconds"]);
 
         if self.is_namespace() {
-            remove(&mut body, "/metadata/annotations", &[RESTORING_TO, PAUSED_UNTIL]);
+            remove(&mut body, "/metadata/annotations", &[RESTORING_TO, PAUSED_UNTIL, RESTORE_SKIPS]);
         } else if self.is("v1", "pods") {
             remove(&mut body, "/spec", &["priority", "ephemeralContainers"]);
             if !self.chooses_its_node() {
@@ -269,12 +309,15 @@ impl Old {
 
 /// Removes the objects that come back by themselves. They are not even reported.
 pub fn remove_derived(objects: &mut Vec<Old>) {
-    objects.retain(|old| !old.is_derived());
+    let pods = objects.iter().filter(|old| old.is("v1", "pods"));
+    let ephemeral: BTreeSet<String> = pods.flat_map(Old::ephemeral_claims).collect();
+    let is_ephemeral = |old: &Old| old.is_claim() && ephemeral.contains(old.name()) && old.owners().iter().any(is_pod);
+    objects.retain(|old| !old.is_derived() && !is_ephemeral(old));
 
-    // What belongs to such pods alone, such as a leader's lock, would never be garbage collected.
+    // What belongs to such pods alone, such as a leader's lock, would never be garbage collected. Data stays.
     let uids: BTreeSet<String> = objects.iter().map(|old| old.uid().to_owned()).collect();
     let is_derived_pod = |owner: &Value| is_pod(owner) && !uids.contains(text(&owner["uid"]));
-    objects.retain(|old| old.owners().is_empty() || !old.owners().iter().all(is_derived_pod));
+    objects.retain(|old| old.is_claim() || old.owners().is_empty() || !old.owners().iter().all(is_derived_pod));
 }
 
 fn is_pod(owner: &Value) -> bool {
@@ -440,18 +483,20 @@ mod tests {
     }
 
     #[test]
-    fn what_belongs_to_a_controlled_pod_is_left_out_with_it() {
+    fn what_belongs_to_a_controlled_pod_is_left_out_unless_it_is_data() {
         let left = |owner| {
-            let mut objects = vec![
-                old("v1", "Pod", owner),
-                old("v1", "ConfigMap", Some("Pod")),
-                old("v1", "PersistentVolumeClaim", Some("Pod")),
-            ];
+            let mut pod = old("v1", "Pod", owner);
+            pod.object["spec"] = json!({"volumes": [{"name": "scratch", "ephemeral": {}}]});
+            let claim = old("v1", "PersistentVolumeClaim", Some("Pod"));
+            let mut ephemeral = claim.clone();
+            ephemeral.object["metadata"]["name"] = json!("x-scratch");
+
+            let mut objects = vec![pod, old("v1", "ConfigMap", Some("Pod")), claim, ephemeral];
             remove_derived(&mut objects);
             objects.iter().map(Old::label).collect::<Vec<_>>().join(" ")
         };
-        assert_eq!(left(Some("ReplicaSet")), "");
-        assert_eq!(left(None), "pod/x configmap/x");
+        assert_eq!(left(Some("ReplicaSet")), "persistentvolumeclaim/x");
+        assert_eq!(left(None), "pod/x configmap/x persistentvolumeclaim/x");
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, anyhow, bail, ensure};
 use pintle_base::clock::{self, Instant};
 use pintle_common::admin_api::{Action, RestoredObject};
 use pintle_common::admin_client::segment;
@@ -15,6 +15,10 @@ use super::plan::{self, Old, Stage, is_terminating, items, text};
 use super::volumes::{self, Data};
 use super::{Outcome, Report, Request, marker};
 use crate::limits;
+
+/// Why a StatefulSet with a [held revision](Old::held_revision) fails while its controller runs.
+pub(super) const NEEDS_PAUSE: &str = "its partition held pods at an older revision, but all would get the new one; \
+                                      it can be restored only into a namespace that does not exist";
 
 /// An old object, and how far its restore has come.
 pub(super) struct Item {
@@ -73,7 +77,6 @@ pub(super) struct Survey {
 
 impl Survey {
     pub async fn take(api: &Api<'_>, moment: Moment, request: &Request) -> Result<Self> {
-        check_patterns(&moment, &request.skip)?;
         let Moment { mut objects, unreadable, volumes, succeeded_later, warnings } = moment;
         let unreadable = unreadable.iter().map(|(resource, name)| unreadable_row(resource, name, request)).collect();
         let survey = Self {
@@ -95,6 +98,8 @@ impl Survey {
             left_out: BTreeSet::new(),
             resources: HashMap::new(),
             namespace_exists: true,
+            is_paused: false,
+            missing_claims: Vec::new(),
             volume_deadline: clock::now() + limits::RESTORE_VOLUME_WAIT,
         };
         plan::sort_owners_first(&mut objects);
@@ -110,8 +115,21 @@ impl Survey {
         }
 
         let mut survey = surveyor.survey;
+        if !request.allow_empty_volumes {
+            survey.refuse_empty_replacements(&surveyor.missing_claims);
+        }
         survey.warn_of_new_namespace();
         Ok(survey)
+    }
+
+    /// Fails the workloads that would get an empty PVC in place of one that is left out.
+    fn refuse_empty_replacements(&mut self, claims: &[Old]) {
+        for item in self.items.iter_mut().filter(|item| item.state == State::Missing) {
+            if let Some(claim) = claims.iter().find(|claim| item.old.recreates(claim)) {
+                item.fail(&anyhow!("it would get an empty volume in place of {}, which is skipped", claim.label()));
+                self.lacks_volumes = true;
+            }
+        }
     }
 
     fn warn_of_new_namespace(&mut self) {
@@ -193,7 +211,7 @@ impl Survey {
 }
 
 /// A misspelt pattern would restore what the caller meant to leave out.
-fn check_patterns(moment: &Moment, patterns: &[String]) -> Result<()> {
+pub(super) fn check_patterns(moment: &Moment, patterns: &[String]) -> Result<()> {
     for pattern in patterns {
         let names_object = moment.objects.iter().any(|old| old.matches(pattern) && !old.is_namespace());
         let names_unreadable = moment.unreadable.iter().any(|(resource, name)| plan::matches(pattern, resource, name));
@@ -227,6 +245,10 @@ struct Surveyor<'a> {
     /// The discovered resources, by API version.
     resources: HashMap<String, Value>,
     namespace_exists: bool,
+    /// Whether the controllers will be paused.
+    is_paused: bool,
+    /// The PVCs that had a volume, and are left out.
+    missing_claims: Vec<Old>,
     volume_deadline: Instant,
 }
 
@@ -235,8 +257,10 @@ impl Surveyor<'_> {
     async fn examine(&mut self, item: &mut Item) -> Result<()> {
         let is_excluded = self.request.skip.iter().any(|pattern| item.old.matches(pattern));
         if is_excluded && !item.old.is_namespace() {
-            self.left_out.insert(item.old.uid().to_owned());
-            item.skip("--skip names it");
+            // A PVC that exists is not replaced.
+            let exists =
+                item.old.is_claim() && self.api.get(&item.old.path()).await?.is_some_and(|live| !is_terminating(&live));
+            self.leave_out(item, "--skip names it", exists);
             return Ok(());
         }
 
@@ -244,12 +268,17 @@ impl Surveyor<'_> {
         if item.old.is_namespace() {
             self.namespace_exists = live.is_some();
             self.survey.is_resumed = live.as_ref().is_some_and(marker::is_marked);
+            self.is_paused = live.as_ref().is_none_or(marker::is_paused);
         }
 
         let is_deleted = live.as_ref().is_none_or(is_terminating);
-        if is_deleted && let Some(reason) = self.skip_reason(&item.old) {
-            self.left_out.insert(item.old.uid().to_owned());
-            item.skip(reason);
+        // A PVC that is being deleted stays for as long as a pod uses it, which may be months.
+        let is_lost_claim = item.old.is_claim() && live.is_none();
+        if is_deleted
+            && !is_lost_claim
+            && let Some(reason) = self.skip_reason(&item.old)
+        {
+            self.leave_out(item, reason, false);
             return Ok(());
         }
 
@@ -270,15 +299,30 @@ impl Surveyor<'_> {
             }
         }
 
+        if item.old.held_revision().is_some() {
+            // An interrupted restore has created it, but not written its status.
+            if item.lacks_metadata && live.as_ref().is_some_and(|live| live["status"]["currentRevision"].is_null()) {
+                item.state = State::Missing;
+            }
+            ensure!(self.is_paused || item.state != State::Missing, NEEDS_PAUSE);
+        }
         if item.state == State::Missing || item.lacks_metadata {
             self.find_outside_owners(&item.old).await?;
         }
-        if item.old.is("v1", "persistentvolumeclaims") {
+        if item.old.is_claim() {
             let found = self.find_data(item, live.as_ref()).await;
             self.survey.lacks_volumes |= found.is_err();
             found?;
         }
         Ok(())
+    }
+
+    fn leave_out(&mut self, item: &mut Item, reason: &str, exists: bool) {
+        self.left_out.insert(item.old.uid().to_owned());
+        if item.old.is_claim() && !exists && !item.old.object["spec"]["volumeName"].is_null() {
+            self.missing_claims.push(item.old.clone());
+        }
+        item.skip(reason);
     }
 
     /// The reason why a missing object must not be recreated, if there is one.

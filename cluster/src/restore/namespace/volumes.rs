@@ -167,9 +167,12 @@ fn is_older(volume: &Value, deleted: &Value) -> bool {
 }
 
 impl Data {
-    /// Puts the directory of a local volume back in place.
-    pub async fn recover(&mut self, api: &Api<'_>) -> Result<()> {
-        let Self::OnNode { node, volume } = self else { return Ok(()) };
+    /// Puts the directory of a local volume back in place. Returns whether it was among the deleted ones.
+    pub async fn recover(&mut self, api: &Api<'_>) -> Result<bool> {
+        let Self::OnNode { node, volume } = self else { return Ok(false) };
+
+        let before = api.get(&directory_path(node, volume)).await;
+        let before = before.with_context(|| format!("ask node {node} for its volume"))?.unwrap_or_default();
 
         let response = api.call(Method::POST, &directory_path(node, volume), &Value::Null).await;
         let response = response.with_context(|| format!("recover its volume on node {node}"))?;
@@ -179,6 +182,23 @@ impl Data {
         if let Some(path) = response.get("path") {
             volume["spec"]["local"]["path"] = path.clone();
         }
+        Ok(before["state"] == "kept")
+    }
+
+    /// Undoes [`Self::recover`], unless the PersistentVolume exists. Without one, nothing would ever free the directory.
+    pub async fn set_aside(&self, api: &Api<'_>) -> Result<()> {
+        let Self::OnNode { node, volume } = self else { return Ok(()) };
+        if api.get(&volume_path(text(&volume["metadata"]["name"]))).await?.is_some() {
+            return Ok(());
+        }
+
+        // With this time, no later PersistentVolume of the name can claim the directory.
+        let created: Timestamp = text(&volume["metadata"]["creationTimestamp"]).parse()?;
+        let deleted = created.as_second() + 1;
+        let seconds = api.coordinator.parts.backups.settings.history.max(limits::RESTORE_PAUSE).as_secs();
+
+        let path = format!("{}?deleted={deleted}&seconds={seconds}", directory_path(node, volume));
+        api.call(Method::PUT, &path, &Value::Null).await?;
         Ok(())
     }
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use pintle_base::clock;
 use pintle_common::admin_api::Action;
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ use super::api::Api;
 use super::marker::Marker;
 use super::metadata::{self, MANAGER, Uids};
 use super::plan::{self, Old, Stage, is_terminating, items, text};
-use super::survey::{Item, State, Survey};
+use super::survey::{Item, NEEDS_PAUSE, State, Survey};
 use super::volumes::Data;
 use super::{Report, Request};
 use crate::limits;
@@ -25,10 +25,10 @@ pub(super) async fn write(api: &Api<'_>, survey: Survey, request: &Request) -> R
         return Ok(survey.report(false));
     }
 
-    let marker = Marker::new(api, &request.namespace, request.time);
-    let mut writer = Writer { api, namespace: &request.namespace, survey, marker };
-    let is_paused = writer.begin().await?;
-    for stage in Stage::order(is_paused) {
+    let marker = Marker::new(api, &request.namespace, request.time, &request.skip);
+    let mut writer = Writer { api, namespace: &request.namespace, survey, marker, is_paused: false };
+    writer.is_paused = writer.begin().await?;
+    for stage in Stage::order(writer.is_paused) {
         if !writer.survey.holds_back(stage) {
             writer.create_stage(stage).await?;
         }
@@ -39,6 +39,7 @@ pub(super) async fn write(api: &Api<'_>, survey: Survey, request: &Request) -> R
     writer.restore_metadata().await?;
     if has_all_objects {
         writer.marker.end_pause().await?;
+        writer.is_paused = false;
     }
     writer.retry_after_webhooks().await?;
 
@@ -55,6 +56,8 @@ struct Writer<'a> {
     namespace: &'a str,
     survey: Survey,
     marker: Marker<'a>,
+    /// The controllers have confirmed their pause.
+    is_paused: bool,
 }
 
 impl Writer<'_> {
@@ -100,6 +103,9 @@ impl Writer<'_> {
 
     async fn restore(&mut self, at: usize) {
         let item = &mut self.survey.items[at];
+        if item.old.held_revision().is_some() && !self.is_paused {
+            return item.fail(&anyhow!(NEEDS_PAUSE));
+        }
         let Err(error) = restore(self.api, item, &mut self.survey.uids).await else { return };
 
         let needs_own_webhook = plan::is_webhook_of(self.namespace, &format!("{error:#}"));
@@ -187,11 +193,28 @@ impl Writer<'_> {
 
 /// Creates an object, with the volume of a PVC.
 async fn restore(api: &Api<'_>, item: &mut Item, uids: &mut Uids) -> Result<()> {
-    item.data.recover(api).await?;
+    let was_kept = item.data.recover(api).await?;
 
+    let result = create_and_connect(api, item, uids).await;
+    if result.is_err()
+        && was_kept
+        && let Err(error) = item.data.set_aside(api).await
+    {
+        return result.context(format!("its directory stays on its node until the restore is continued ({error:#})"));
+    }
+    result
+}
+
+async fn create_and_connect(api: &Api<'_>, item: &mut Item, uids: &mut Uids) -> Result<()> {
     let body = request_body(item, uids);
     let live = create(api, item, body, uids).await?;
 
+    if item.lacks_metadata
+        && let Some(revision) = item.old.held_revision()
+    {
+        let status = json!({"status": {"currentRevision": revision}});
+        api.patch(&format!("{}/status", item.old.path()), MANAGER, &status).await.context("write its revision")?;
+    }
     if matches!(item.data, Data::Retained { .. } | Data::OnNode { .. }) {
         let has_its_volume = live["spec"]["volumeName"] == item.old.object["spec"]["volumeName"];
         ensure!(has_its_volume, "it was just created without its old volume; delete it and its workloads");
