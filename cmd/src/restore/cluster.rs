@@ -83,8 +83,14 @@ impl Restore<'_> {
         }
 
         let State { mut loaded, newest, earlier_keys, .. } = state;
-        let protections =
-            Protections { newest, earlier_keys, kept_config, scratch: self.scratch, progress: self.progress };
+        let protections = Protections {
+            newest,
+            allows_undecryptable: self.args.allow_undecryptable,
+            earlier_keys,
+            kept_config,
+            scratch: self.scratch,
+            progress: self.progress,
+        };
         protections.apply(&mut loaded).await?;
         Ok(loaded)
     }

@@ -41,6 +41,9 @@ pub(crate) struct RestoreArgs {
     machine: NewServerArgs,
     #[command(flatten)]
     mode: mode::ModeArgs,
+    /// Go on although no known key decrypts some objects; they stay unreadable
+    #[arg(long, conflicts_with = "namespace")]
+    allow_undecryptable: bool,
     #[command(flatten)]
     one_namespace: NamespaceArgs,
     #[command(flatten)]

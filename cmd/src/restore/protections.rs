@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use pintle_base::text;
 use pintle_cluster::bundle::{Bundle, ENCRYPTION};
 use pintle_cluster::data_dir::Scratch;
@@ -27,6 +27,7 @@ pub(super) struct Protections<'a> {
     pub(super) earlier_keys: Option<Authority>,
     /// The configuration that stays in place, if the machine has one.
     pub(super) kept_config: Option<&'a ServerConfig>,
+    pub(super) allows_undecryptable: bool,
     pub(super) scratch: &'a Scratch,
     pub(super) progress: &'a Progress,
 }
@@ -64,7 +65,11 @@ impl Protections<'_> {
 
         let keys = Keys::new(effective, &self.newest.bundles).await?;
         let reconciled = objects::reconcile(&loaded.snapshot, &keys).await?;
-        reconciled.report.ensure_decryptable()?;
+        if let Err(error) = reconciled.report.ensure_decryptable() {
+            ensure!(self.allows_undecryptable, "{error:#}, or pass --allow-undecryptable");
+            let objects = reconciled.report.undecryptable.to_string();
+            notes.push(format!("warning: no known key decrypts {}", plain(&objects)));
+        }
         notes.extend(reconciled.report.warnings().iter().map(|warning| format!("warning: {}", plain(warning))));
         let mut text = format!("{} read", reconciled.report.objects);
         if !reconciled.changes.is_empty() {

@@ -8,7 +8,8 @@ use pintle_backup::name::{BackupName, Kind, Origin, SegmentName};
 
 use crate::backup::name::FileName;
 
-/// Half of the least distance by which a restore moves the revision. Files that are closer belong to one history.
+/// Half of the least distance by which a restore of `98433dc5` moves the revision. A file without a history id belongs to
+/// the nearest history within it.
 const RESTORE_DISTANCE: i64 = 500_000_000;
 
 /// A backup, as the state from which changes are replayed.
@@ -139,7 +140,10 @@ fn add(histories: &mut Vec<History>, segments: Vec<Segment>, bases: Vec<Base>) {
 fn history_of<'a>(histories: &'a mut Vec<History>, origin: &Origin, revision: i64) -> &'a mut History {
     let found = match origin.history {
         Some(id) => histories.iter().position(|history| history.id == id),
-        None => histories.iter().position(|history| history.distance(revision) < RESTORE_DISTANCE),
+        None => {
+            let near = (0..histories.len()).filter(|index| histories[*index].distance(revision) < RESTORE_DISTANCE);
+            near.min_by_key(|index| histories[*index].distance(revision))
+        }
     };
     let index = found.unwrap_or(histories.len());
     if found.is_none() {
