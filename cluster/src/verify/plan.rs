@@ -72,7 +72,9 @@ pub(super) fn is_turn(position: usize, servers: usize, now: Timestamp, interval:
         return true;
     }
     let servers = servers as u128;
-    let turn = (interval.as_millis() / servers).clamp(2, 2 * limits::TIMEOUT.as_millis());
+    // A whole number of rounds, so that a server's turn has come again when its next verification is due.
+    let rounds = (interval.as_millis() / (servers * 2 * limits::TIMEOUT.as_millis())).max(1);
+    let turn = (interval.as_millis() / (servers * rounds)).max(2);
     let now = u128::try_from(now.as_millisecond()).unwrap_or(0);
     (now / turn) % servers == position as u128 && now % turn < turn / 2
 }
