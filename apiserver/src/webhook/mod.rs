@@ -11,7 +11,6 @@
 mod client;
 pub(crate) mod kubeconfig;
 mod limits;
-mod proxy;
 mod receiver;
 mod refusal;
 mod server;

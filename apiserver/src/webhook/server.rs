@@ -15,12 +15,12 @@ use parking_lot::Mutex;
 use pintle_base::clock::{self, Instant};
 use pintle_base::current::Current;
 use pintle_base::error::Chain;
+use pintle_wire::proxy::Proxy;
 use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_rustls::TlsConnector;
 
-use super::proxy::Proxy;
 use super::target::Target;
 use super::{Connection, Services, limits, trust};
 use crate::isolation;
@@ -179,8 +179,10 @@ impl Server {
             Some((namespace, name)) => services.connect(namespace, name, *port).await?,
             None => match Proxy::for_host(host, *port).filter(|_| !self.target.plain) {
                 Some(proxy) => {
-                    let (proxy_host, proxy_port) = proxy.address()?;
-                    proxy.tunnel(dial_tcp(proxy_host, proxy_port).await?, host, *port).await?
+                    let (proxy_host, proxy_port) = proxy.address().map_err(|error| error.to_string())?;
+                    let mut stream = dial_tcp(proxy_host, proxy_port).await?;
+                    proxy.tunnel(&mut stream, host, *port).await.map_err(|error| format!("proxyconnect: {error}"))?;
+                    stream
                 }
                 None => dial_tcp(host, *port).await?,
             },

@@ -9,7 +9,6 @@ mod credentials;
 mod failure;
 mod limits;
 mod multipart;
-mod proxy;
 #[cfg(test)]
 mod tests;
 mod transport;

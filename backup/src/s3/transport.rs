@@ -12,20 +12,19 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
 use parking_lot::Mutex;
 use pintle_base::clock::{self, Instant};
+use pintle_wire::proxy::Proxy;
 use pintle_wire::{http1, tls};
 use tokio::net::TcpStream;
 use url::{Position, Url};
 
 use super::failure::Failure;
 use super::limits;
-use super::proxy::Proxy;
 
 type Sender = SendRequest<Full<Bytes>>;
 
 #[derive(Clone)]
 pub(super) struct Transport {
     tls: Arc<rustls::ClientConfig>,
-    proxy: Option<Arc<Proxy>>,
     pool: Arc<Mutex<Vec<Idle>>>,
     /// [`limits::IDLE_TIMEOUT`], except in tests.
     pub(super) idle_timeout: Duration,
@@ -51,8 +50,7 @@ pub(super) struct Response<'a> {
 
 impl Transport {
     pub(super) fn new(tls: Arc<rustls::ClientConfig>) -> Self {
-        let proxy = Proxy::from_variables(&|name| std::env::var(name).ok()).map(Arc::new);
-        Self { tls, proxy, pool: Arc::default(), idle_timeout: limits::IDLE_TIMEOUT }
+        Self { tls, pool: Arc::default(), idle_timeout: limits::IDLE_TIMEOUT }
     }
 
     pub(super) async fn send(
@@ -110,11 +108,15 @@ impl Transport {
         let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
         let port = url.port_or_known_default().unwrap_or_default();
         let is_tls = url.scheme() == "https";
-        let proxy = self.proxy.as_deref().filter(|proxy| is_tls && proxy.applies_to(host, port));
+        let proxy = Proxy::for_host(host, port).filter(|_| is_tls);
 
         let open = async {
             let stream = match proxy {
-                Some(proxy) => proxy.tunnel(host, port).await?,
+                Some(proxy) => {
+                    let mut stream = TcpStream::connect(proxy.address()?).await?;
+                    proxy.tunnel(&mut stream, host, port).await?;
+                    stream
+                }
                 None => TcpStream::connect((host, port)).await?,
             };
             stream.set_nodelay(true)?;

@@ -1,20 +1,18 @@
-//! The HTTP proxy of the environment: `HTTPS_PROXY` and `NO_PROXY`, with the rules of Go's `httpproxy`.
+//! Internal. The HTTP proxy of the environment: `HTTPS_PROXY` and `NO_PROXY`, with the rules of Go's `httpproxy`.
 
+use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 use std::sync::LazyLock;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use http::header::{HOST, PROXY_AUTHORIZATION};
-use http_body_util::Empty;
-use hyper_util::rt::TokioIo;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use ipnet::IpNet;
-use pintle_base::error::Chain;
+use percent_encoding::percent_decode_str;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use url::Url;
 
-use super::Connection;
+/// The longest response to `CONNECT`.
+const RESPONSE_BYTES: usize = 16 << 10;
 
-/// An invalid variable fails the calls that would use it, so that they do not bypass the proxy.
 static OF_ENVIRONMENT: LazyLock<Option<Proxy>> = LazyLock::new(|| {
     let read = |name: &str| {
         let values = [name.to_owned(), name.to_lowercase()].map(std::env::var);
@@ -23,7 +21,7 @@ static OF_ENVIRONMENT: LazyLock<Option<Proxy>> = LazyLock::new(|| {
     Some(Proxy::new(&read("HTTPS_PROXY")?, &read("NO_PROXY").unwrap_or_default()))
 });
 
-pub(super) struct Proxy {
+pub struct Proxy {
     /// `None` unless it is an `http` URL. It may hold a password, so it is never shown.
     url: Option<Url>,
     exceptions: Vec<String>,
@@ -50,44 +48,60 @@ impl Proxy {
     /// The proxy's own host and port.
     ///
     /// # Errors
-    /// The variable is invalid.
-    pub fn address(&self) -> Result<(&str, u16), String> {
-        let address = self.url.as_ref().and_then(|url| url.host_str().zip(url.port_or_known_default()));
-        let (host, port) = address.ok_or("HTTPS_PROXY must have the form http://[USER:PASSWORD@]HOST:PORT")?;
+    /// The variable is invalid. That fails the connection, so that the proxy is not bypassed.
+    pub fn address(&self) -> io::Result<(&str, u16)> {
+        let Some((host, port)) = self.url.as_ref().and_then(|url| url.host_str().zip(url.port_or_known_default()))
+        else {
+            let text = "HTTPS_PROXY must have the form http://[USER:PASSWORD@]HOST:PORT";
+            return Err(io::Error::new(ErrorKind::InvalidInput, text));
+        };
         Ok((host.trim_matches(['[', ']']), port))
     }
 
-    /// Asks the proxy, at the other end of `stream`, for a tunnel to `host`.
+    /// Asks the proxy, at the other end of `stream`, for a tunnel to `host`. The stream is then that tunnel.
     ///
     /// # Errors
-    /// The proxy refuses, or the connection breaks.
-    pub async fn tunnel(
-        &self,
-        stream: Box<dyn Connection>,
-        host: &str,
-        port: u16,
-    ) -> Result<Box<dyn Connection>, String> {
-        let failed = |error: hyper::Error| format!("proxyconnect: {}", Chain(&error));
-        let authority = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-        let mut request = http::Request::connect(&authority).header(HOST, &authority);
+    /// The connection breaks, or the proxy refuses. A refusal that will not pass is [`ErrorKind::PermissionDenied`].
+    pub async fn tunnel<S>(&self, stream: &mut S, host: &str, port: u16) -> io::Result<()>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        // The host goes into the request as it is.
+        if host.contains(|it: char| it.is_whitespace() || it.is_control()) {
+            return Err(io::Error::new(ErrorKind::InvalidInput, format!("{host:?} is no host name")));
+        }
+
+        let target = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+        let mut request = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n");
         if let Some(url) = self.url.as_ref().filter(|url| !url.username().is_empty()) {
             let login = format!("{}:{}", url.username(), url.password().unwrap_or_default());
-            let login: Vec<u8> = percent_encoding::percent_decode_str(&login).collect();
-            request = request.header(PROXY_AUTHORIZATION, format!("Basic {}", STANDARD.encode(login)));
+            let login: Vec<u8> = percent_decode_str(&login).collect();
+            request += &format!("Proxy-Authorization: Basic {}\r\n", BASE64_STANDARD.encode(login));
         }
-        let request = request.body(Empty::<bytes::Bytes>::new()).map_err(|error| format!("proxyconnect: {error}"))?;
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(failed)?;
-        let exchange = async {
-            let response = sender.send_request(request).await.map_err(failed)?;
-            match response.status().is_success() {
-                true => hyper::upgrade::on(response).await.map_err(failed),
-                false => Err(format!("proxyconnect: the proxy responded with {}", response.status())),
-            }
-        };
-        let (upgraded, ()) = tokio::try_join!(exchange, async { connection.with_upgrades().await.map_err(failed) })?;
-        Ok(Box::new(TokioIo::new(upgraded)))
+        stream.write_all(format!("{request}\r\n").as_bytes()).await?;
+
+        match read_status(stream).await? {
+            200..=299 => Ok(()),
+            status @ 500.. => Err(io::Error::other(format!("the proxy responded with HTTP {status}"))),
+            status => Err(io::Error::new(ErrorKind::PermissionDenied, format!("the proxy refuses with HTTP {status}"))),
+        }
     }
+}
+
+/// Reads the head of a response, and not a byte of the tunnel behind it.
+async fn read_status(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<u16> {
+    let invalid = || io::Error::new(ErrorKind::InvalidInput, "the proxy does not speak HTTP");
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        if head.len() >= RESPONSE_BYTES {
+            return Err(invalid());
+        }
+        head.push(stream.read_u8().await?);
+    }
+
+    let head = String::from_utf8_lossy(&head);
+    let status = head.strip_prefix("HTTP/").and_then(|rest| rest.split_whitespace().nth(1));
+    status.and_then(|status| status.parse().ok()).ok_or_else(invalid)
 }
 
 /// Whether an entry of `NO_PROXY` covers the host: `*`, a CIDR, or an address or domain with an optional port. A domain
@@ -112,7 +126,7 @@ fn covers(exception: &str, host: &str, port: u16) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+    use tokio::io::{AsyncBufReadExt, BufReader};
 
     use super::*;
 
@@ -121,6 +135,7 @@ mod tests {
         for (exceptions, host, is_proxied) in [
             ("", "a.example", true),
             ("", "localhost", false),
+            ("", "127.0.0.9", false),
             ("", "::1", false),
             ("*", "10.0.0.1", false),
             ("x, Example", "a.example", false),
@@ -137,29 +152,36 @@ mod tests {
         ] {
             assert_eq!(Proxy::new("proxy:3128", exceptions).applies_to(host, 443), is_proxied, "{exceptions} {host}");
         }
-        assert_eq!(Proxy::new("proxy:3128", "").address(), Ok(("proxy", 3128)));
-        assert!(Proxy::new("socks5://me:secret@proxy", "").address().is_err_and(|why| !why.contains("secret")));
+    }
+
+    #[test]
+    fn invalid_variable_is_an_error_that_does_not_repeat_the_password() {
+        assert_eq!(Proxy::new("proxy:3128", "").address().expect("valid"), ("proxy", 3128));
+        let error = Proxy::new("socks5://me:secret@proxy", "").address().expect_err("no HTTP proxy");
+        assert!(!error.to_string().contains("secret"));
     }
 
     #[tokio::test]
-    async fn connect_tunnel_sends_credentials_and_reports_rejection() {
-        for (status, want) in [("200 OK", "ping"), ("407 No", "proxyconnect: the proxy responded with 407")] {
-            let (ours, theirs) = tokio::io::duplex(1024);
+    async fn tunnel_sends_the_login_and_reports_a_refusal() {
+        for (status, want) in [("200 OK", "ping"), ("407 No", "the proxy refuses with HTTP 407")] {
+            let (mut ours, theirs) = tokio::io::duplex(1024);
             let mock = tokio::spawn(async move {
-                let (mut theirs, mut head) = (BufReader::new(theirs), String::new());
+                let mut theirs = BufReader::new(theirs);
+                let mut head = String::new();
                 while !head.ends_with("\r\n\r\n") {
                     assert!(theirs.read_line(&mut head).await.expect("a line") > 0);
                 }
                 theirs.write_all(format!("HTTP/1.1 {status}\r\n\r\nping").as_bytes()).await.expect("sent");
                 head
             });
-            let mut heard = String::new();
-            match Proxy::new("http://me:p%40ss@proxy", "").tunnel(Box::new(ours), "hook.example", 443).await {
-                Ok(mut tunnel) => assert!(tunnel.read_to_string(&mut heard).await.is_ok()),
-                Err(why) => heard = why,
+
+            let mut received = String::new();
+            match Proxy::new("http://me:p%40ss@proxy", "").tunnel(&mut ours, "hook.example", 443).await {
+                Ok(()) => assert!(ours.read_to_string(&mut received).await.is_ok()),
+                Err(error) => received = error.to_string(),
             }
             let head = mock.await.expect("the request");
-            assert!(heard.starts_with(want), "{heard}");
+            assert_eq!(received, want);
             assert!(head.starts_with("CONNECT hook.example:443 ") && head.contains("Basic bWU6cEBzcw=="), "{head}");
         }
     }
