@@ -16,8 +16,8 @@ pub const OVERSLEPT: Duration = Duration::from_millis(500);
 /// fits.
 pub const DIAL_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// The part of a server's answer to a gate that is read. The answers are small documents.
-pub(crate) const GATE_ANSWER_BYTES: usize = 16 << 10;
+/// The part of a server's response to a gate that is read. The responses are small documents.
+pub(crate) const GATE_RESPONSE_BYTES: usize = 16 << 10;
 
 /// Largest multiplier of the timeouts while servers are slow (16 s for a ping), and how long a connection must last to
 /// halve the multiplier.

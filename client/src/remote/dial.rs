@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use super::activity::{Activity, Monitored};
-use super::gate::{Answer, Gate};
+use super::gate::{Gate, GateResponse};
 use super::ping::PingTimer;
 use super::timeouts::Timeouts;
 use super::{Endpoint, SendBody};
@@ -34,7 +34,7 @@ pub(super) struct Dialed {
     pub activity: Activity,
     pub beat: PingTimer,
     /// What the gate has admitted, if there is one.
-    pub answer: Option<Answer>,
+    pub response: Option<GateResponse>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -142,26 +142,29 @@ async fn pass(gate: &dyn Gate, mut dialed: Dialed, timeouts: Timeouts) -> Result
     *request.uri_mut() = Uri::from_static(gate.path());
     super::aim(&mut request, &endpoint).map_err(|_| DialError::Name(endpoint.clone()))?;
 
-    let answer = tokio::select! {
+    let response = tokio::select! {
         biased;
-        answer = ask(&mut dialed.sender, request) => answer.map_err(|source| DialError::Request(endpoint.clone(), source)),
+        response = send(&mut dialed.sender, request) => response.map_err(|source| DialError::Request(endpoint.clone(), source)),
         _ = &mut dialed.protocol => Err(DialError::Refused(endpoint.clone(), "it has closed the connection".to_owned())),
         () = clock::sleep(timeouts.dial()) => Err(DialError::Timeout(endpoint.clone(), timeouts.dial())),
     }?;
 
-    gate.check(&endpoint, &answer).map_err(|reason| DialError::Refused(endpoint, reason))?;
-    dialed.answer = Some(answer);
+    gate.check(&endpoint, &response).map_err(|reason| DialError::Refused(endpoint, reason))?;
+    dialed.response = Some(response);
     Ok(dialed)
 }
 
-async fn ask(sender: &mut http2::SendRequest<SendBody>, request: Request<SendBody>) -> Result<Answer, hyper::Error> {
+async fn send(
+    sender: &mut http2::SendRequest<SendBody>,
+    request: Request<SendBody>,
+) -> Result<GateResponse, hyper::Error> {
     let (head, mut frames) = sender.send_request(request).await?.into_parts();
     let mut body = Vec::new();
-    while body.len() < limits::GATE_ANSWER_BYTES {
+    while body.len() < limits::GATE_RESPONSE_BYTES {
         let Some(frame) = frames.frame().await else { break };
         body.extend_from_slice(&frame?.into_data().unwrap_or_default());
     }
-    Ok(Answer { status: head.status, body: body.into() })
+    Ok(GateResponse { status: head.status, body: body.into() })
 }
 
 async fn connect(
@@ -206,5 +209,5 @@ async fn shake_hands(
         .handshake(TokioIo::new(stream))
         .await
         .map_err(|source| DialError::Handshake(endpoint.clone(), source))?;
-    Ok(Dialed { endpoint: endpoint.clone(), sender, protocol: Box::pin(protocol), activity, beat, answer: None })
+    Ok(Dialed { endpoint: endpoint.clone(), sender, protocol: Box::pin(protocol), activity, beat, response: None })
 }

@@ -86,8 +86,8 @@ impl Driver {
             match dial_any(&self.ring, &self.options.tls, name, self.gate.as_deref(), self.timeouts()).await {
                 Ok(dialed) => {
                     backoff.reset();
-                    if let (Some(gate), Some(answer)) = (&self.gate, &dialed.answer) {
-                        gate.enter(answer).await;
+                    if let (Some(gate), Some(response)) = (&self.gate, &dialed.response) {
+                        gate.enter(response).await;
                     }
                     if self.hold(dialed).await && self.beat.times() > 1 {
                         let most = self.beat.interval() * 3 / 2;

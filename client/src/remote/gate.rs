@@ -11,7 +11,7 @@ use super::Endpoint;
 
 /// Internal. A server's response to a `GET` of [`Gate::path`].
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct GateResponse {
     pub status: StatusCode,
     /// Cut off after a few kilobytes.
     pub body: Bytes,
@@ -25,8 +25,8 @@ pub trait Gate: Send + Sync {
     ///
     /// # Errors
     /// The reason, for a log. The server is tried again like one that is down.
-    fn check(&self, endpoint: &Endpoint, answer: &Answer) -> Result<(), String>;
+    fn check(&self, endpoint: &Endpoint, response: &GateResponse) -> Result<(), String>;
 
-    /// Called with the answer of the server that was chosen. Requests wait until this returns.
-    fn enter<'a>(&'a self, answer: &'a Answer) -> BoxFuture<'a, ()>;
+    /// Called with the response of the server that was chosen. Requests wait until this returns.
+    fn enter<'a>(&'a self, response: &'a GateResponse) -> BoxFuture<'a, ()>;
 }

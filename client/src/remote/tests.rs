@@ -323,11 +323,11 @@ impl Gate for OnlyServer {
         "/name"
     }
 
-    fn check(&self, _: &Endpoint, answer: &gate::Answer) -> Result<(), String> {
-        if answer.body.starts_with(self.0.as_bytes()) { Ok(()) } else { Err("it is another".to_owned()) }
+    fn check(&self, _: &Endpoint, response: &gate::GateResponse) -> Result<(), String> {
+        if response.body.starts_with(self.0.as_bytes()) { Ok(()) } else { Err("it is another".to_owned()) }
     }
 
-    fn enter<'a>(&'a self, _: &'a gate::Answer) -> BoxFuture<'a, ()> {
+    fn enter<'a>(&'a self, _: &'a gate::GateResponse) -> BoxFuture<'a, ()> {
         Box::pin(std::future::ready(()))
     }
 }

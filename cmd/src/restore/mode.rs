@@ -33,7 +33,7 @@ pub(super) struct ModeArgs {
     /// Restore an unencrypted data directory or plain snapshot whose keys are lost; everything must join again
     #[arg(long, conflicts_with = "namespace")]
     new_keys: bool,
-    /// Treat old servers that are stuck or unreachable as stopped, without waiting for signs of life
+    /// Treat old servers that are stuck or unreachable as stopped, without waiting for new backup files of theirs
     #[arg(long, conflicts_with = "namespace")]
     assume_stopped: bool,
 }

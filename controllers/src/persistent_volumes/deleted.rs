@@ -59,7 +59,7 @@ async fn call_agent(
         Ok(Ok(response)) => Ok(Some(response)),
         Ok(Err(error)) if is_not_found(&error) => Ok(None),
         Ok(Err(error)) => Err(api(what)(error)),
-        Err(_) => Err(ReconcileError::Invalid(format!("{what}: it does not answer"))),
+        Err(_) => Err(ReconcileError::Invalid(format!("{what}: it does not respond"))),
     }
 }
 

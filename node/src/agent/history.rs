@@ -13,7 +13,7 @@ use http::StatusCode;
 use parking_lot::Mutex;
 use pintle_base::clock;
 use pintle_client::remote::Endpoint;
-use pintle_client::remote::gate::{Answer, Gate};
+use pintle_client::remote::gate::{Gate, GateResponse};
 use tokio::sync::watch;
 
 use crate::history::{self, History, Relation};
@@ -83,8 +83,8 @@ impl Gate for HistoryGate {
         history::PATH
     }
 
-    fn check(&self, endpoint: &Endpoint, answer: &Answer) -> Result<(), String> {
-        let Some(offered) = decode(answer)? else { return Ok(()) };
+    fn check(&self, endpoint: &Endpoint, response: &GateResponse) -> Result<(), String> {
+        let Some(offered) = decode(response)? else { return Ok(()) };
         let mut state = self.state.lock();
         let Some(reason) = state.known.and_then(|known| offered.refusal(&known, &self.data_dir)) else {
             state.refused.remove(endpoint);
@@ -97,9 +97,9 @@ impl Gate for HistoryGate {
         Err(reason)
     }
 
-    fn enter<'a>(&'a self, answer: &'a Answer) -> BoxFuture<'a, ()> {
+    fn enter<'a>(&'a self, response: &'a GateResponse) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            let Ok(Some(offered)) = decode(answer) else { return };
+            let Ok(Some(offered)) = decode(response) else { return };
             if let Some(history) = self.adopt(offered) {
                 self.save(history).await;
             }
@@ -109,15 +109,15 @@ impl Gate for HistoryGate {
 
 /// Returns `None` for a server of a release that does not name its history, which must stay usable. Such a server
 /// denies the path, does not find it, or is still starting.
-fn decode(answer: &Answer) -> Result<Option<History>, String> {
-    if answer.status.is_client_error() {
+fn decode(response: &GateResponse) -> Result<Option<History>, String> {
+    if response.status.is_client_error() {
         return Ok(None);
     }
-    if answer.status != StatusCode::OK {
-        return Err(format!("it does not name its history: HTTP status {}", answer.status));
+    if response.status != StatusCode::OK {
+        return Err(format!("it does not name its history: HTTP status {}", response.status));
     }
 
-    match serde_json::from_slice(&answer.body) {
+    match serde_json::from_slice(&response.body) {
         Ok(Some(history)) => Ok(Some(history)),
         Ok(None) => Err("it has no data yet".to_owned()),
         Err(error) => Err(format!("its history cannot be decoded: {error}")),
@@ -132,19 +132,19 @@ mod tests {
     const FOUNDED: History = History { id: 1, cluster: 7, revision: 50, parent: None, is_rehearsal: false };
     const RESTORED: History = History { id: 2, revision: 1_000_000_050, ..FOUNDED };
 
-    fn answer(code: u16, body: &str) -> Answer {
-        Answer { status: StatusCode::from_u16(code).expect("a status"), body: body.to_owned().into() }
+    fn response(code: u16, body: &str) -> GateResponse {
+        GateResponse { status: StatusCode::from_u16(code).expect("a status"), body: body.to_owned().into() }
     }
 
-    fn of(history: History) -> Answer {
-        answer(200, &serde_json::to_string(&history).expect("JSON"))
+    fn of(history: History) -> GateResponse {
+        response(200, &serde_json::to_string(&history).expect("JSON"))
     }
 
     /// Does what a connection does, and returns whether the server is used.
-    async fn connect(gate: &HistoryGate, answer: Answer) -> bool {
-        let is_admitted = gate.check(&"10.0.0.1".parse().expect("an endpoint"), &answer).is_ok();
+    async fn connect(gate: &HistoryGate, response: GateResponse) -> bool {
+        let is_admitted = gate.check(&"10.0.0.1".parse().expect("an endpoint"), &response).is_ok();
         if is_admitted {
-            gate.enter(&answer).await;
+            gate.enter(&response).await;
         }
         is_admitted
     }
@@ -158,7 +158,7 @@ mod tests {
         assert!(connect(&gate, of(RESTORED)).await);
         assert_eq!(*gate.restores().borrow(), 1);
         for code in [401, 403, 404, 429] {
-            assert!(connect(&gate, answer(code, "{}")).await, "{code}");
+            assert!(connect(&gate, response(code, "{}")).await, "{code}");
         }
 
         let restarted = HistoryGate::open(dir.path().to_owned()).await;
@@ -171,7 +171,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("directory");
         let gate = HistoryGate::open(dir.path().to_owned()).await;
         for (code, body) in [(200, "null"), (200, "{}"), (200, "<html>"), (504, "")] {
-            assert!(!connect(&gate, answer(code, body)).await, "{code} {body}");
+            assert!(!connect(&gate, response(code, body)).await, "{code} {body}");
         }
     }
 

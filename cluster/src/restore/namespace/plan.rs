@@ -1,7 +1,7 @@
 //! Decides, without I/O, which of a namespace's old objects to recreate, in which order and in which form.
 //!
 //! An object comes before whatever would act on its absence. So configuration and data come before workloads, and
-//! dependents before their owners: a Deployment or an operator then finds what it made, and makes nothing anew.
+//! dependents before their owners: a Deployment or an operator then finds what it made, and creates nothing again.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
