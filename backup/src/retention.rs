@@ -27,12 +27,20 @@ pub fn expired_segments<'a>(
 ) -> Vec<&'a SegmentName> {
     let mut own: Vec<_> = all.iter().filter(|(name, _)| name.origin == *origin).collect();
     own.sort_by_key(|(name, _)| std::cmp::Reverse((name.last, name.time)));
+
     let mut total = 0_u64;
-    let is_kept = |(name, size): &(SegmentName, u64)| {
+    let fits = |(_, size): &&&(SegmentName, u64)| {
         total = total.saturating_add(*size);
-        name.time >= since && total <= max_bytes
+        total <= max_bytes
     };
-    let kept = own.iter().copied().map(is_kept).take_while(|is_kept| *is_kept).count();
+    let fitting = own.iter().take_while(fits).count();
+
+    // A wrong clock may have dated a segment in the past or the future. That must not decide about the others.
+    let newest = own.first().map_or(since, |(name, _)| name.time);
+    let is_recent = |name: &SegmentName| name.time >= since && (name.time <= newest || newest < since);
+    let recent = own.iter().rposition(|(name, _)| is_recent(name)).map_or(0, |position| position + 1);
+
+    let kept = fitting.min(recent);
     own.into_iter().skip(kept.max(1)).map(|(name, _)| name).collect()
 }
 
@@ -68,5 +76,18 @@ mod tests {
         assert_eq!(expired(2, 30), [1]);
         assert_eq!(expired(0, 15), [2, 1]);
         assert_eq!(expired(9, 0), [2, 1], "the newest says where to go on");
+    }
+
+    #[test]
+    fn misdated_segment_neither_expires_nor_keeps_the_others() {
+        let origin = Origin::new(1, "a");
+        let expired = |seconds: [i64; 4]| {
+            let segment = |(last, second)| (SegmentName::new(at(second), last, last, origin.clone()), 10);
+            let all: Vec<_> = (1..).zip(seconds).map(segment).collect();
+            expired_segments(&all, &origin, at(100), 1000).iter().map(|name| name.last).collect::<Vec<_>>()
+        };
+        assert_eq!(expired([90, 110, 5, 120]), [1]);
+        assert_eq!(expired([90, 110, 120, 5]), [1]);
+        assert_eq!(expired([9000, 90, 110, 120]), [2, 1]);
     }
 }

@@ -62,6 +62,11 @@ pub(crate) const BACKUP_SCHEDULE_CHECK: Duration = Duration::from_secs(600);
 /// The backoff after a failed backup, upload or recording of changes.
 pub(crate) const BACKUP_FIRST_RETRY: Duration = Duration::from_secs(1);
 pub(crate) const BACKUP_LONGEST_RETRY: Duration = Duration::from_secs(60);
+/// How often a server looks for its files in the bucket, and how long a verification waits for missing ones.
+pub(crate) const BUCKET_COMPARISON_INTERVAL: Duration = Duration::from_secs(3600);
+pub(crate) const BUCKET_REFILL_WAIT: Duration = Duration::from_secs(120);
+/// The expired segments of one server that may stay undeleted without an alert: about two days of a busy cluster.
+pub(crate) const UNDELETED_SEGMENTS: usize = 50_000;
 /// The longest that a recorded change waits for its segment.
 pub(crate) const SEGMENT_FLUSH_INTERVAL: Duration = Duration::from_secs(4);
 /// The size at which a segment of recorded changes is closed.
@@ -91,6 +96,8 @@ pub(crate) const BACKUP_PART_BYTES: u64 = 8 << 20;
 /// The timeouts of another server's list of backup files, and of one such part.
 pub(crate) const BACKUP_LIST_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) const BACKUP_PART_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a restore waits for another server to write its latest changes.
+pub(crate) const BACKUP_FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Failed reads in a row after which a restore gives up on a directory, bucket or server.
 pub(crate) const BACKUP_READ_FAILURES: usize = 16;
 /// The time after which expired segments are deleted again.

@@ -28,7 +28,7 @@ pub(super) const LONGEST_RETRY: Duration = Duration::from_secs(10);
 /// A broken download that has advanced this far gets all its attempts again.
 pub(super) const RESUME_PROGRESS_BYTES: u64 = 1 << 20;
 
-/// Each attempt is signed anew, and S3 checks the expiry only when a request begins.
+/// Each attempt is signed again, and S3 checks the expiry only when a request begins.
 pub(super) const SIGNATURE_LIFETIME: Duration = Duration::from_mins(15);
 /// A refused request is signed again with the server's time if that differs by this much.
 pub(super) const CLOCK_SKEW: Duration = Duration::from_secs(60);
@@ -39,8 +39,10 @@ pub(super) const PART_BYTES: u64 = 8 << 20;
 pub(super) const LARGEST_PART_BYTES: u64 = 256 << 20;
 /// AWS's limit.
 pub(super) const PARTS: u64 = 10_000;
-/// The largest body that is held in memory: a page of a listing, or a change segment.
+/// The largest page of a listing.
 pub(super) const BODY_BYTES: usize = 64 << 20;
+/// The largest change segment that is read. One revision is never split, and may delete millions of keys.
+pub(super) const SEGMENT_BYTES: usize = 1 << 30;
 /// The part of an error response that is read.
 pub(super) const ERROR_BYTES: usize = 64 << 10;
 /// The pages of a listing, which have up to 1,000 files each. Five servers write 110,000 segments a day.

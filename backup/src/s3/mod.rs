@@ -21,6 +21,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use md5::{Digest as _, Md5};
+use parking_lot::Mutex;
 use ring::digest::{self, Context, Digest, SHA256};
 use rusty_s3::actions::ListObjectsV2;
 use tokio::fs::File;
@@ -47,6 +48,8 @@ pub struct Bucket {
     /// Empty, or ends with a slash.
     prefix: String,
     client: Client,
+    /// The last upload that could not be read back, by its name. In a versioned bucket, each repetition would stay.
+    unverified: Arc<Mutex<Option<(String, Digest)>>>,
 }
 
 impl Bucket {
@@ -70,11 +73,26 @@ impl Bucket {
             name: name.to_owned(),
             prefix: prefix.flat_map(|part| [part, "/"]).collect(),
             client: Client::new(name, endpoint, region, credentials, tls)?,
+            unverified: Arc::default(),
         })
     }
 
     /// Uploads `file`, reads it back and compares. A copy that differs is deleted.
     pub async fn upload_verified(&self, name: &str, file: &Path) -> io::Result<()> {
+        let earlier = self.unverified.lock().take_if(|(earlier, _)| earlier == name);
+        let sent = match earlier {
+            Some((_, sent)) => sent,
+            None => self.upload(name, file).await?,
+        };
+
+        let stored = self.stored_digest(name).await;
+        if stored.as_ref().is_err_and(|error| error.kind() != ErrorKind::NotFound) {
+            *self.unverified.lock() = Some((name.to_owned(), sent));
+        }
+        self.compare(name, sent, stored).await
+    }
+
+    async fn upload(&self, name: &str, file: &Path) -> io::Result<Digest> {
         let key = self.key(name);
         let mut file = File::open(file).await?;
         let size = file.metadata().await?.len();
@@ -86,7 +104,7 @@ impl Bucket {
         } else {
             multipart::upload(&self.client, &key, &mut file, size, &mut sent).await?;
         }
-        self.read_back(name, sent.finish()).await
+        Ok(sent.finish())
     }
 
     /// Stores a small file. It is read back and compared, unless the server confirms its checksum.
@@ -98,19 +116,23 @@ impl Bucket {
         if reply.etag.is_some_and(|etag| etag.trim_matches('"').eq_ignore_ascii_case(&checksum)) {
             return Ok(());
         }
-        self.read_back(name, digest::digest(&SHA256, &content)).await
+        self.compare(name, digest::digest(&SHA256, &content), self.stored_digest(name).await).await
     }
 
-    async fn read_back(&self, name: &str, sent: Digest) -> io::Result<()> {
+    async fn stored_digest(&self, name: &str) -> io::Result<Digest> {
         let key = self.key(name);
         let mut download = self.client.download(&key);
         let mut stored = Context::new(&SHA256);
-        // Not `NotFound`, which a caller would take for the local file.
-        let failed = |error| io::Error::other(format!("read the upload back: {error}"));
-        while let Some(piece) = download.next().await.map_err(failed)? {
+        while let Some(piece) = download.next().await? {
             stored.update(&piece);
         }
-        if stored.finish().as_ref() == sent.as_ref() {
+        Ok(stored.finish())
+    }
+
+    async fn compare(&self, name: &str, sent: Digest, stored: io::Result<Digest>) -> io::Result<()> {
+        // Not `NotFound`, which a caller would take for the local file.
+        let stored = stored.map_err(|error| io::Error::other(format!("read the upload back: {error}")))?;
+        if stored.as_ref() == sent.as_ref() {
             return Ok(());
         }
 
@@ -160,7 +182,7 @@ impl Bucket {
         let mut content = Vec::new();
         while let Some(piece) = download.next().await? {
             content.extend_from_slice(&piece);
-            if content.len() > limits::BODY_BYTES {
+            if content.len() > limits::SEGMENT_BYTES {
                 return Err(io::Error::new(ErrorKind::InvalidData, "the file is larger than any that pintle writes"));
             }
         }

@@ -220,12 +220,12 @@ impl Copies {
         }
     }
 
-    /// The clusters that have a backup. The id 0 is of a backup before an upgrade from a release without ids, and counts
-    /// only if there is no other.
+    /// The clusters that have a file. A standalone store that was just restored may have no backup yet, and must not be
+    /// overlooked. The id 0 is of a backup before an upgrade from a release without ids, and counts only if no other
+    /// has a backup.
     pub fn clusters(&self) -> Vec<u32> {
-        let backups = self.files.keys().filter(|name| name.is_backup());
-        let mut clusters: BTreeSet<u32> = backups.map(|name| name.origin().cluster).collect();
-        if clusters.len() > 1 {
+        let mut clusters: BTreeSet<u32> = self.files.keys().map(|name| name.origin().cluster).collect();
+        if self.files.keys().any(|name| name.is_backup() && name.origin().cluster != 0) {
             clusters.remove(&0);
         }
         clusters.into_iter().collect()

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use jiff::Timestamp;
 use pintle_base::clock;
 use pintle_common::https::Https;
 use serde::{Deserialize, Serialize};
@@ -14,6 +15,8 @@ use crate::limits;
 
 /// On the store's client port, which admits only administrators and servers. `PATH/OFFSET/NAME` is a part of a file.
 pub(super) const PATH: &str = "/pintle/v1/backup-files";
+/// A `POST` to `FLUSH_PATH/TIME` has the server write its changes up to that time, in Unix milliseconds.
+pub(super) const FLUSH_PATH: &str = "/pintle/v1/backup-flush";
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct ListedFile {
@@ -37,6 +40,11 @@ impl Peer {
             Err(error) if error.kind() == ErrorKind::NotFound => Err(io::Error::other("it runs an older release")),
             Err(error) => Err(error),
         }
+    }
+
+    pub(super) async fn flush(&self, time: Timestamp) -> io::Result<()> {
+        let path = format!("{FLUSH_PATH}/{}", time.as_millisecond());
+        body_of(self.https.post_at(&self.address, &path), limits::BACKUP_FLUSH_TIMEOUT).await.map(drop)
     }
 
     pub(super) async fn read(&self, name: &str) -> io::Result<Bytes> {
@@ -67,15 +75,19 @@ impl Peer {
     }
 
     async fn get(&self, path: &str, timeout: Duration) -> io::Result<Bytes> {
-        match clock::timeout(timeout, self.https.get_at(&self.address, path)).await {
-            Ok(Ok((200, body))) => Ok(body),
-            Ok(Ok((404, _))) => Err(ErrorKind::NotFound.into()),
-            Ok(Ok((code, body))) => {
-                let reason: String = String::from_utf8_lossy(&body).chars().take(200).collect();
-                Err(io::Error::other(format!("HTTP status {code}: {reason}")))
-            }
-            Ok(Err(error)) => Err(io::Error::other(format!("{error:#}"))),
-            Err(_) => Err(io::Error::new(ErrorKind::TimedOut, format!("no response within {timeout:?}"))),
+        body_of(self.https.get_at(&self.address, path), timeout).await
+    }
+}
+
+async fn body_of(request: impl Future<Output = anyhow::Result<(u16, Bytes)>>, timeout: Duration) -> io::Result<Bytes> {
+    match clock::timeout(timeout, request).await {
+        Ok(Ok((200, body))) => Ok(body),
+        Ok(Ok((404, _))) => Err(ErrorKind::NotFound.into()),
+        Ok(Ok((code, body))) => {
+            let reason: String = String::from_utf8_lossy(&body).chars().take(200).collect();
+            Err(io::Error::other(format!("HTTP status {code}: {reason}")))
         }
+        Ok(Err(error)) => Err(io::Error::other(format!("{error:#}"))),
+        Err(_) => Err(io::Error::new(ErrorKind::TimedOut, format!("no response within {timeout:?}"))),
     }
 }

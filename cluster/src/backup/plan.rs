@@ -1,6 +1,6 @@
 //! Decides when a backup is due, where the recording of changes resumes, and which files are still needed. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -159,7 +159,7 @@ pub fn expired_changes(
             FileName::Keys(record) => keys.push(record),
         }
     }
-    let since = needed_since(backups, now, retention.history);
+    let since = needed_since(backups, now, retention);
 
     let (own, others): (Vec<_>, Vec<_>) = segments.into_iter().partition(|(name, _)| name.origin == *origin);
     let mut expired: Vec<SegmentName> =
@@ -168,6 +168,41 @@ pub fn expired_changes(
 
     let expired_keys = expired_keys(&keys, since).into_iter().map(FileName::Keys);
     expired.into_iter().map(FileName::Segment).chain(expired_keys).collect()
+}
+
+/// The files of the server `origin` in its directory that its bucket lacks, and would not delete at once.
+pub fn missing_uploads(
+    local: &[(FileName, u64)],
+    uploaded: &[(FileName, u64)],
+    origin: &Origin,
+    now: Timestamp,
+    retention: Retention,
+) -> Vec<FileName> {
+    let present: BTreeSet<&FileName> = uploaded.iter().map(|(name, _)| name).collect();
+    let is_missing = |(name, _): &&(FileName, u64)| is_own(name.origin(), origin) && !present.contains(name);
+    let missing: Vec<(FileName, u64)> = local.iter().filter(is_missing).cloned().collect();
+    if missing.is_empty() {
+        return Vec::new();
+    }
+
+    let all = [uploaded, &missing].concat();
+    let mut expired: BTreeSet<FileName> = expired_changes(&all, origin, now, retention).into_iter().collect();
+
+    let mut backups = Vec::new();
+    for (name, _) in &all {
+        if let FileName::Backup(backup) = name {
+            backups.push(backup.clone());
+        }
+    }
+    for kind in [Kind::Scheduled, Kind::Manual, Kind::Upgrade, Kind::Rotation] {
+        // A backup that is dated in the future must not displace the others.
+        let is_candidate = |name: &&BackupName| name.kind == kind && name.origin == *origin && name.time <= now;
+        if let Some(latest) = backups.iter().filter(is_candidate).max() {
+            let older = expired_backups(&backups, latest, retention).into_iter().filter(|name| name < latest);
+            expired.extend(older.map(FileName::Backup));
+        }
+    }
+    missing.into_iter().map(|(name, _)| name).filter(|name| !expired.contains(name)).collect()
 }
 
 /// Earlier histories get the space that the `own` segments leave. One that went on after this one began is left alone.
@@ -203,9 +238,15 @@ fn expired_keys(all: &[&KeysName], since: Timestamp) -> Vec<KeysName> {
 }
 
 /// The time from which segments are needed: that of the last backup that is older than `history`.
-fn needed_since(mut own: Vec<BackupName>, now: Timestamp, history: Duration) -> Timestamp {
-    let horizon = now.checked_sub(history).unwrap_or(Timestamp::MIN);
+fn needed_since(mut own: Vec<BackupName>, now: Timestamp, retention: Retention) -> Timestamp {
+    let horizon = now.checked_sub(retention.history).unwrap_or(Timestamp::MIN);
     own.sort();
+
+    // If `keep` has shortened the window, a manual backup from long before it must not hold all changes since.
+    if let Some(first) = own.iter().find(|name| name.kind == Kind::Scheduled) {
+        let earliest = first.time.min(horizon.checked_sub(retention.interval).unwrap_or(Timestamp::MIN));
+        own.retain(|name| name.time >= earliest);
+    }
     let base = own.iter().rev().find(|name| name.time <= horizon).or(own.first());
 
     // Releases up to `98433dc5` named a backup by its end, so changes that it lacks can be older than its name.
@@ -326,10 +367,35 @@ mod tests {
     fn segments_stay_from_last_backup_before_history() {
         let since = |hours: &[i64]| {
             let own = hours.iter().map(|hour| backup(*hour, Kind::Scheduled)).collect();
-            needed_since(own, at(100), 24 * HOUR)
+            needed_since(own, at(100), RETENTION)
         };
         assert_eq!(since(&[90, 70, 60]), at(69));
         assert_eq!(since(&[90, 80]), at(79));
         assert_eq!(since(&[]), Timestamp::MIN);
+    }
+
+    #[test]
+    fn old_manual_backup_does_not_keep_segments() {
+        let since = |manual, scheduled: &[i64]| {
+            let scheduled = scheduled.iter().map(|hour| backup(*hour, Kind::Scheduled));
+            needed_since(scheduled.chain([backup(manual, Kind::Manual)]).collect(), at(100), RETENTION)
+        };
+        assert_eq!(since(10, &[90, 95]), at(89));
+        assert_eq!(since(70, &[90, 95]), at(69), "it completes the window");
+        assert_eq!(since(10, &[]), at(9), "it is the only one");
+    }
+
+    #[test]
+    fn vanished_files_are_uploaded_again_unless_the_bucket_has_expired_them() {
+        let backup = |hour, revision| (FileName::Backup(saved(1, hour, revision)), 0);
+        let local = [backup(90, 10), backup(98, 20), segment(1, 91, 11, 20), segment(1, 99, 21, 30)];
+        let missing = |uploaded: &[(FileName, u64)], keep| {
+            missing_uploads(&local, uploaded, &of_history(1), at(100), Retention { keep, ..RETENTION })
+        };
+
+        assert_eq!(missing(&local, 2), []);
+        assert_eq!(missing(&[], 2), local.clone().map(|(name, _)| name));
+        assert_eq!(missing(&local[1..], 2), [local[0].0.clone()]);
+        assert_eq!(missing(&local[1..], 1), [], "it has expired there");
     }
 }

@@ -1,10 +1,12 @@
 //! What the catalogue offers, as the administration API reports it and commands print it. Pure.
 
+use std::collections::BTreeSet;
+
 use jiff::Timestamp;
 use pintle_common::admin_api::BackupList;
 use serde::{Deserialize, Serialize};
 
-use super::catalogue::Interval;
+use super::catalogue::{HistoryId, Interval};
 use crate::view::History;
 
 /// Below [`pintle_common::admin_api::ROOT`]. `GET` returns the [`Restorable`].
@@ -64,6 +66,8 @@ pub struct Listing {
     pub intervals: Vec<Interval>,
     /// The histories whose key records could be read.
     pub histories: Vec<History>,
+    /// The histories that the secret does not open.
+    pub locked: BTreeSet<HistoryId>,
 }
 
 fn newest(intervals: &[Interval]) -> Option<Timestamp> {

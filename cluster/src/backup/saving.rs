@@ -39,6 +39,13 @@ enum Medium {
 impl Backups {
     /// Takes a backup on request, and waits for its upload. `is_downloaded` means that the client will fetch it.
     pub async fn save_now(self: &Arc<Self>, is_downloaded: bool) -> Result<BackupEntry> {
+        self.manual_saves.fetch_add(1, Ordering::SeqCst);
+        let saved = self.save_manual(is_downloaded).await;
+        self.manual_saves.fetch_sub(1, Ordering::SeqCst);
+        saved
+    }
+
+    async fn save_manual(self: &Arc<Self>, is_downloaded: bool) -> Result<BackupEntry> {
         let Saved { name, bytes, memory, .. } = self.save(Kind::Manual, is_downloaded).await?;
         let mut targets = Vec::new();
         if memory.is_none() {

@@ -43,6 +43,8 @@ pub struct Backups {
     /// Held while a backup is written.
     pub(super) writing: tokio::sync::Mutex<()>,
     pub(super) saved: AtomicU64,
+    /// The manual backups that are being saved. They are uploaded outside the queue.
+    pub(super) manual_saves: AtomicU64,
     /// The last scheduled backup, which may be only in the bucket.
     pub(super) last_scheduled: Mutex<Option<BackupName>>,
     pub(super) is_rotation_backup_queued: AtomicBool,
@@ -89,6 +91,8 @@ pub enum Job {
     Keys,
     /// The directory fails, and files go only to the bucket.
     Directory,
+    /// So many expired files cannot be deleted that listing them becomes a burden.
+    Pruning,
     Verify,
 }
 
@@ -101,6 +105,7 @@ impl Job {
             Self::ChangeUpload => "change upload",
             Self::Keys => "key backup",
             Self::Directory => "local backup",
+            Self::Pruning => "deletion of expired changes",
             Self::Verify => "backup verification",
         }
     }
@@ -118,6 +123,7 @@ impl Backups {
             state: watch::Sender::default(),
             writing: tokio::sync::Mutex::default(),
             saved: AtomicU64::new(0),
+            manual_saves: AtomicU64::new(0),
             last_scheduled: Mutex::default(),
             is_rotation_backup_queued: AtomicBool::new(false),
             in_memory: Mutex::default(),

@@ -28,7 +28,7 @@ impl Settings {
         !self.interval.is_zero()
     }
 
-    pub(super) fn retention(&self) -> Retention {
+    pub(crate) fn retention(&self) -> Retention {
         Retention { interval: self.interval, keep: self.keep, history: self.history, history_bytes: self.history_bytes }
     }
 

@@ -9,10 +9,11 @@ use anyhow::Result;
 use axum::Router;
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::routing::{get, post};
 use futures::future::join_all;
 use http::StatusCode;
 use http::header::CONTENT_TYPE;
+use jiff::Timestamp;
 use pintle_base::clock;
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
 
@@ -20,7 +21,8 @@ use super::catalogue::Catalogue;
 use super::copies::{Copies, Location};
 use super::listing;
 use super::name::FileName;
-use super::peers::{ListedFile, PATH, Peer};
+use super::peers::{FLUSH_PATH, ListedFile, PATH, Peer};
+use super::recorder::timestamp;
 use super::restorable::Restorable;
 use super::service::Backups;
 use crate::blocking::blocking;
@@ -29,8 +31,21 @@ use crate::limits;
 impl Backups {
     /// The routes that [`Peer`] requests.
     pub fn routes(self: &Arc<Self>) -> Router {
-        let router = Router::new().route(PATH, get(serve_list));
-        router.route(&format!("{PATH}/{{offset}}/{{*name}}"), get(serve_part)).with_state(Arc::clone(self))
+        Router::new()
+            .route(PATH, get(serve_list))
+            .route(&format!("{PATH}/{{offset}}/{{*name}}"), get(serve_part))
+            .route(&format!("{FLUSH_PATH}/{{millis}}"), post(serve_flush))
+            .with_state(Arc::clone(self))
+    }
+
+    /// Has the other servers write their changes up to `time`. If one cannot, the catalogue shows what is missing.
+    pub(crate) async fn flush_peers(&self, time: Timestamp) {
+        let flush = async |peer: Peer| {
+            if let Err(error) = peer.flush(time).await {
+                tracing::info!(server = peer.name, %error, "another server has not written its latest changes");
+            }
+        };
+        join_all(self.peers().into_iter().map(flush)).await;
     }
 
     /// All copies that this server can reach, and the errors of the locations that it cannot list.
@@ -110,6 +125,16 @@ async fn serve_list(State(backups): State<Arc<Backups>>) -> Response {
     match listed {
         Ok(body) => ([(CONTENT_TYPE, "application/json")], body).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error:#}")).into_response(),
+    }
+}
+
+async fn serve_flush(State(backups): State<Arc<Backups>>, Path(millis): Path<i64>) -> Response {
+    if backups.settings.history.is_zero() {
+        return (StatusCode::CONFLICT, "it records no changes").into_response();
+    }
+    match backups.flush(timestamp(millis)).await {
+        Ok(()) => StatusCode::OK.into_response(),
+        Err(error) => (StatusCode::SERVICE_UNAVAILABLE, format!("{error:#}")).into_response(),
     }
 }
 

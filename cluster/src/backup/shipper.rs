@@ -195,7 +195,8 @@ fn keep_within_limits(backups: &Arc<Backups>, upkeep: Option<Upkeep>) {
         if needs_backup {
             task.report(Job::Backup, task.save_scheduled().await.as_ref().err());
         }
-        pruning::prune_changes(&task.settings, &task.origin(), task.now()).await;
+        let pruned = pruning::prune_changes(&task.settings, &task.origin(), task.now()).await;
+        task.report(Job::Pruning, pruned.as_ref().err());
     });
 }
 

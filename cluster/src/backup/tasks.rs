@@ -57,7 +57,8 @@ impl Backups {
 
             // Otherwise the recording does this.
             if !is_recording && clock::now() >= next_pruning {
-                pruning::prune_changes(&self.settings, &member.origin, self.now()).await;
+                let pruned = pruning::prune_changes(&self.settings, &member.origin, self.now()).await;
+                self.report(Job::Pruning, pruned.as_ref().err());
                 next_pruning = clock::now() + limits::SEGMENT_PRUNE_INTERVAL;
             }
             clock::sleep(pause.min(limits::BACKUP_SCHEDULE_CHECK)).await;

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 
 use anyhow::{Context, Result, ensure};
 use futures::future::join_all;
-use pintle_backup::name::BackupName;
+use pintle_backup::name::{BackupName, Kind};
 use pintle_backup::{Bucket, Target};
 use pintle_base::clock;
 
@@ -73,7 +73,42 @@ impl Backups {
             clock::sleep(backoff.next_delay()).await;
         }
 
-        tokio::join!(self.run_queue(&bucket, Queue::Backups), self.run_queue(&bucket, Queue::Changes));
+        let compare = async {
+            loop {
+                clock::sleep(limits::BUCKET_COMPARISON_INTERVAL).await;
+                if let Err(error) = self.replace_vanished().await {
+                    tracing::warn!(error = format!("{error:#}"), "the bucket is not compared with the directory");
+                }
+            }
+        };
+        tokio::join!(self.run_queue(&bucket, Queue::Backups), self.run_queue(&bucket, Queue::Changes), compare);
+    }
+
+    /// Uploads the files again that something else has deleted from the bucket, and waits a while for that. Returns a
+    /// warning if there were any.
+    pub(crate) async fn replace_vanished(&self) -> Result<Option<String>> {
+        let Some(bucket) = self.settings.bucket.as_ref().filter(|_| self.is_reconciled.load(Ordering::Relaxed)) else {
+            return Ok(None);
+        };
+        let vanished = self.find_missing(bucket).await?;
+        if vanished.is_empty() {
+            return Ok(None);
+        }
+
+        let warning = format!(
+            "{} files had vanished from {bucket}, and are uploaded again; find out what deletes them",
+            vanished.len()
+        );
+        tracing::warn!("{warning}");
+
+        // The queues report their own failures.
+        let mut pending = self.pending.subscribe();
+        let uploaded =
+            async { pending.wait_for(|pending| !vanished.iter().any(|it| pending.contains(it))).await.is_ok() };
+        if clock::timeout(limits::BUCKET_REFILL_WAIT, uploaded).await.is_err() {
+            tracing::info!("the vanished files are still being uploaded");
+        }
+        Ok(Some(warning))
     }
 
     async fn run_queue(&self, bucket: &Bucket, queue: Queue) {
@@ -104,13 +139,11 @@ impl Backups {
         }
     }
 
-    /// Queues the local files that the bucket lacks: left by an earlier process, or written before there was a bucket.
-    async fn find_missing(&self, bucket: &Bucket) -> Result<()> {
-        let uploaded = listing::files(&Target::S3(Box::new(bucket.clone()))).await?;
-        let uploaded: BTreeSet<FileName> = uploaded.into_iter().map(|(name, _)| name).collect();
-
+    /// Queues the local files that the bucket lacks, and returns those that were not on their way. They were left by an
+    /// earlier process, written before there was a bucket, or deleted there.
+    async fn find_missing(&self, bucket: &Bucket) -> Result<Vec<FileName>> {
         // Files that went straight to the bucket do not depend on a failed directory.
-        let local = match listing::files(&self.settings.local()).await {
+        let mut local = match listing::files(&self.settings.local()).await {
             Ok(files) => files,
             Err(error) => {
                 self.report(Job::Directory, Some(&error));
@@ -118,11 +151,21 @@ impl Backups {
             }
         };
 
-        let origin = self.origin();
-        let own = local.into_iter().map(|(name, _)| name).filter(|name| plan::is_own(name.origin(), &origin));
-        self.pending.send_modify(|pending| pending.extend(own.filter(|name| !uploaded.contains(name))));
+        // Before the bucket is listed, which may miss an upload that ends meanwhile.
+        let queued = self.pending.borrow().clone();
+        let is_saving = self.manual_saves.load(Ordering::SeqCst) > 0 && self.is_reconciled.load(Ordering::Relaxed);
+        let is_manual = |name: &FileName| matches!(name, FileName::Backup(backup) if backup.kind == Kind::Manual);
+        local.retain(|(name, _)| !(queued.contains(name) || (is_saving && is_manual(name))));
+
+        let uploaded = listing::files(&Target::S3(Box::new(bucket.clone()))).await?;
+        let missing = plan::missing_uploads(&local, &uploaded, &self.origin(), self.now(), self.settings.retention());
+
+        let mut unexpected = Vec::new();
+        self.pending.send_modify(|pending| {
+            unexpected.extend(missing.into_iter().filter(|name| pending.insert(name.clone())));
+        });
         self.is_reconciled.store(true, Ordering::Relaxed);
-        Ok(())
+        Ok(unexpected)
     }
 
     async fn upload_pending(&self, bucket: &Bucket, queue: Queue) -> Result<()> {

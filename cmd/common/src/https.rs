@@ -41,6 +41,12 @@ impl Https {
         exchange(&self.http1, server, hyper::Request::get(path), None).await
     }
 
+    /// Internal. Sends `POST path` without a body to a `host:port` address.
+    #[doc(hidden)]
+    pub async fn post_at(&self, server: &str, path: &str) -> Result<(u16, Bytes)> {
+        exchange(&self.http1, server, hyper::Request::post(path), None).await
+    }
+
     pub async fn send(
         &self,
         server: SocketAddr,

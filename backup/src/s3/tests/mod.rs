@@ -267,3 +267,15 @@ async fn rotated_credentials_take_effect_without_a_restart() {
     rewrite("AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY=rotated\nAWS_SESSION_TOKEN=new/token+");
     s3.bucket.put("file", CONTENT).await.expect("stored");
 }
+
+#[tokio::test]
+async fn failed_read_back_is_repeated_without_another_upload() {
+    let s3 = Fixture::new().await;
+    let file = NamedTempFile::new().expect("a file");
+    std::fs::write(file.path(), CONTENT).expect("write");
+    s3.inject([("get", Fault::Error(403, "AccessDenied"))]);
+
+    s3.bucket.upload_verified("file", file.path()).await.expect_err("not verified");
+    s3.bucket.upload_verified("file", file.path()).await.expect("verified");
+    assert_eq!(s3.count("put"), 1);
+}
