@@ -4,6 +4,7 @@
 //! The server writes a [`Task`] as one line to its standard input, and keeps that open for as long as it waits. The child
 //! writes an [`Outcome`] to its standard output.
 
+use std::collections::BTreeSet;
 use std::io::{self, BufRead, Write};
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
@@ -11,8 +12,9 @@ use std::process::Stdio;
 use std::{fs, thread};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use jiff::Timestamp;
+use pintle_backup::Secret;
 use pintle_backup::name::Origin;
-use pintle_backup::{Secret, Target};
 use pintle_base::{clock, priority, process, rng};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -171,7 +173,7 @@ async fn verify(task: &Task, settings: &Settings, damage: &mut Vec<Damage>) -> R
     // Also after a failed restore, which the server may cure by repairing them.
     let checked = async {
         let scratch = Scratch::new(task.scratch.join("files"))?;
-        let mut own = Recovery::new(own_files(task, settings.targets()).await?, task.cluster, secret, &scratch);
+        let mut own = Recovery::new(own_files(task, settings).await?, task.cluster, secret, &scratch);
         own.find_damage().await?;
         let is_known = |new: &Damage, known: &Damage| new.name == known.name && new.location == known.location;
         damage.retain(|known| !own.copies.damage().iter().any(|new| is_known(new, known)));
@@ -182,15 +184,18 @@ async fn verify(task: &Task, settings: &Settings, damage: &mut Vec<Damage>) -> R
     restored.and_then(|proof| checked.map(|()| proof))
 }
 
-/// This server's segments and key records, and a random choice of its backups if they exceed the budget.
-async fn own_files(task: &Task, targets: Vec<Target>) -> Result<Copies> {
+/// This server's unexpired segments and key records, and a random choice of its backups if they exceed the budget.
+async fn own_files(task: &Task, settings: &Settings) -> Result<Copies> {
     let mut origin = Origin::new(task.cluster, &task.server);
     origin.history = task.history;
 
     let mut copies = Copies::default();
-    for target in targets {
+    for target in settings.targets() {
         let mut files = listing::files(&target).await?;
-        files.retain(|(name, _)| plan::is_own(name.origin(), &origin));
+        // A bucket that forbids deletions keeps them.
+        let expired = plan::expired_changes(&files, &origin, Timestamp::now(), settings.retention());
+        let expired: BTreeSet<FileName> = expired.into_iter().collect();
+        files.retain(|(name, _)| plan::is_own(name.origin(), &origin) && !expired.contains(name));
         rng::shuffle(&mut files);
 
         let mut chosen_bytes = 0;
@@ -226,10 +231,34 @@ fn start_watchdog(task: &Task) -> Result<()> {
                 let outcome = Outcome { restored: Err(format!("{error:#}")), unreadable: Vec::new() };
                 process::exit(i32::from(write_outcome(&outcome).is_err()));
             }
+            lower_priorities();
             thread::sleep(limits::WATCHDOG_INTERVAL);
         }
     })?;
     Ok(())
+}
+
+/// The Raft threads of a temporary store raise their own priority, and would compete with those of the server.
+#[allow(unsafe_code)]
+fn lower_priorities() {
+    for thread in fs::read_dir("/proc/self/task").into_iter().flatten().flatten() {
+        let Ok(id) = thread.file_name().to_string_lossy().parse::<libc::id_t>() else { continue };
+        if priority::niceness(&thread.path()).is_some_and(|niceness| niceness < limits::NICENESS) {
+            // SAFETY: a plain system call without pointers. It fails only if the thread has ended.
+            unsafe { libc::setpriority(libc::PRIO_PROCESS as _, id, limits::NICENESS) };
+        }
+    }
+}
+
+/// The free bytes of the disk of `directory` below which a node on this machine evicts pods by default, with a margin.
+/// 0 if the disk is fuller already.
+pub(super) fn eviction_reserve(directory: &Path) -> Result<u64> {
+    let disk = nix::sys::statvfs::statvfs(directory).with_context(|| format!("measure {}", directory.display()))?;
+    let threshold = disk.blocks() / 100 * limits::EVICTION_PERCENT;
+    if disk.blocks_available() < threshold {
+        return Ok(0);
+    }
+    Ok(threshold.saturating_mul(disk.fragment_size()) + limits::RESERVE_BYTES)
 }
 
 /// Fails unless the disk of `directory` has `bytes` free.

@@ -18,6 +18,8 @@ pub(super) const NICENESS: i32 = 10;
 pub(super) const LEAST_MEMORY_BYTES: u64 = 512 << 20;
 /// Disk space that it leaves free, beside the size of the store: more than the store's own reserve.
 pub(super) const RESERVE_BYTES: u64 = 512 << 20;
+/// The share of a disk that it leaves free, because a node evicts pods below that.
+pub(super) const EVICTION_PERCENT: u64 = 5;
 /// The temporary files, in multiples of the store's size. Snapshots are not compressed.
 pub(super) const SPACE_FACTOR: u64 = 4;
 /// How often it measures its memory and the free disk space.

@@ -30,7 +30,7 @@ use crate::data_dir::Scratch;
 pub const ROUTE: &str = "/backup-verifications";
 
 /// In the data directory, because the backup directory may be shared, and the temporary files are not encrypted.
-const SCRATCH_DIR: &str = "backup-verification";
+const SCRATCH_DIR: &str = ".pintle-verification";
 const RECORD_FILE: &str = "backup-verification.json";
 
 pub struct Options {
@@ -123,8 +123,10 @@ impl Verifier {
         let began = clock::now();
         self.update(|record| record.begin(Timestamp::now())).await;
 
+        // The restore of the latest state would not miss older files. A bucket that cannot be listed fails it anyway.
+        let vanished = self.backups.replace_vanished().await.unwrap_or_default();
         let result = match self.run_child().await {
-            Ok(Some(outcome)) => self.judge(outcome).await,
+            Ok(Some(outcome)) => self.judge(outcome, vanished).await,
             Ok(None) => bail!("the verification was interrupted; run it again"),
             Err(error) => Err(error),
         };
@@ -144,13 +146,13 @@ impl Verifier {
         let origin = self.backups.origin();
         let directory = self.options.data_dir.join(SCRATCH_DIR);
         let store_bytes = self.store.status().db_size;
-        let reserve_bytes = limits::RESERVE_BYTES + store_bytes;
 
         let (backups, path) = (Arc::clone(&self.backups), directory.clone());
-        let (scratch, secret) = blocking(move || {
+        let (scratch, secret, reserve_bytes) = blocking(move || {
             let scratch = Scratch::new(path.clone())?;
+            let reserve_bytes = (limits::RESERVE_BYTES + store_bytes).max(child::eviction_reserve(&path)?);
             child::ensure_space(&path, reserve_bytes + limits::SPACE_FACTOR * store_bytes)?;
-            Ok((scratch, backups.secret()?))
+            Ok((scratch, backups.secret()?, reserve_bytes))
         })
         .await?;
 
@@ -171,13 +173,13 @@ impl Verifier {
     }
 
     /// Repairs what it can. A file that stays unreadable fails the verification, even if another copy has served.
-    async fn judge(&self, outcome: Outcome) -> Result<Proof> {
-        let mut repaired = Vec::new();
+    async fn judge(&self, outcome: Outcome, vanished: Option<String>) -> Result<Proof> {
+        let mut repaired = Vec::from_iter(vanished);
         let mut remaining: Vec<Damage> = Vec::new();
         for damage in outcome.unreadable.into_iter().filter_map(Unreadable::into_damage) {
             match self.backups.repair(&damage).await {
                 Ok(true) => {
-                    repaired.push(format!("{} in {} was damaged, and is replaced", damage.name, damage.location))
+                    repaired.push(format!("{} in {} was damaged, and is being replaced", damage.name, damage.location))
                 }
                 Ok(false) => remaining.push(damage),
                 Err(error) => remaining.push(Damage { reason: format!("{}, and {error:#}", damage.reason), ..damage }),

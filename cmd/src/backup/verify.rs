@@ -47,15 +47,33 @@ pub(crate) async fn run(args: VerifyArgs) -> Result<()> {
 
     let mut interrupt = signal(SignalKind::interrupt()).context("listen for SIGINT")?;
     let mut terminate = signal(SignalKind::terminate()).context("listen for SIGTERM")?;
+    let hangup = hangup()?;
     // The temporary files are not encrypted, so a signal removes them too.
     let scratch = Scratch::temporary()?;
     let code = tokio::select! {
         verified = verify(location, &args, &scratch) => return verified,
         _ = interrupt.recv() => 130,
         _ = terminate.recv() => 143,
+        () = hangup => 129,
     };
     drop(scratch);
     pintle_base::process::exit(code)
+}
+
+/// Completes at SIGHUP, unless that is ignored, as under `nohup`.
+fn hangup() -> Result<impl Future<Output = ()>> {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    // SIGHUP is the signal 1, and so the lowest bit.
+    let is_ignored = ignored.is_some_and(|mask| mask & 1 != 0);
+
+    let listener = if is_ignored { None } else { Some(signal(SignalKind::hangup()).context("listen for SIGHUP")?) };
+    Ok(async move {
+        match listener {
+            Some(mut listener) => listener.recv().await.unwrap_or_default(),
+            None => std::future::pending().await,
+        }
+    })
 }
 
 async fn ask_server(args: &VerifyArgs) -> Result<()> {

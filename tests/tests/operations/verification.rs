@@ -109,7 +109,7 @@ fn failed_verification_is_an_alert_until_one_succeeds_also_across_a_restart() {
     servers.shell(&format!("rm {file}")).ok();
     servers.at('a', "backup verify").ok();
     servers.until("the alert is resolved", || servers.at('a', "alerts").code == 0);
-    assert!(!servers.path("a/data/backup-verification").exists());
+    assert!(!servers.path("a/data/.pintle-verification").exists());
 }
 
 #[test]
@@ -139,6 +139,33 @@ fn servers_verify_the_bucket_on_schedule_and_repair_their_files() {
     servers.start("c");
     servers.until("its server repairs it", || servers.read("c.log").contains("replaced a damaged backup file"));
     servers.until("the bucket is intact", || verify().code == 0);
+}
+
+#[test]
+fn files_that_vanish_from_the_bucket_are_uploaded_again() {
+    if !Seaweed::is_installed() {
+        return skip(seaweed::MISSING);
+    }
+    let servers = Servers::new();
+    let weed = Seaweed::new(&servers);
+    weed.start();
+    servers.init("a", &format!("backup: {{{}}}", weed.setting()));
+    servers.start("a");
+    servers.create('a', "kept");
+    servers.until("changes are uploaded", || weed.files().iter().any(|name| name.starts_with("changes/")));
+    servers.until("the bucket is verified", || servers.at('a', "backup verify").code == 0);
+
+    let deleted = weed.files();
+    for name in &deleted {
+        weed.curl("-X DELETE", &format!("/prod/{name}")).ok();
+    }
+    servers.at('a', "backup save").ok();
+    let verified = servers.at('a', "backup verify");
+    contains(&format!("{}{}", verified.stdout, verified.stderr), "had vanished from");
+    verified.ok();
+
+    let present = weed.files();
+    assert!(deleted.iter().all(|name| present.contains(name)), "{deleted:?} {present:?}");
 }
 
 #[test]
