@@ -318,6 +318,8 @@ pub(crate) const FENCING_DELETIONS: usize = 16;
 pub(crate) const LONGEST_PAUSE: Duration = Duration::from_secs(2 * 3600);
 /// How often a key in a paused namespace is checked again, since no event marks the expiry of a pause.
 pub(crate) const PAUSE_POLL: Duration = Duration::from_secs(30);
+/// How long an agent keeps a deleted ephemeral volume, for a restore of the whole cluster.
+pub(crate) const EPHEMERAL_VOLUME_RETENTION: Duration = Duration::from_secs(3600);
 /// How often an unfinished restore of a namespace is reported as an Event.
 pub(crate) const RESTORE_REMINDER: Duration = Duration::from_secs(300);
 /// How soon an agent that did not respond is asked again for its deleted volumes. Pods may be waiting for them.

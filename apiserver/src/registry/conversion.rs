@@ -119,6 +119,27 @@ impl Registry {
         Ok(Arc::new(Event { change: event.change, revision: event.revision, object, previous }))
     }
 
+    /// Internal. Converts a custom resource whose version is no longer served to the preferred one that is. Returns
+    /// `None` if its version is served, or no other is.
+    ///
+    /// # Errors
+    /// As [`Registry::present`].
+    #[doc(hidden)]
+    pub async fn to_served_version(&self, resource: &str, object: &Value) -> Result<Option<Value>, Status> {
+        let Some((group, version)) = tree::text(object, "/apiVersion").split_once('/') else { return Ok(None) };
+        let kinds = self.kinds();
+        if kinds.by_resource(group, version, resource).is_some() {
+            return Ok(None);
+        }
+        let Some(kind) = kinds.custom().find(|kind| kind.group() == group && kind.resource() == resource) else {
+            return Ok(None);
+        };
+
+        let served = self.served();
+        let mut converted = self.convert(served.definition(kind), vec![object.clone()], &kind.api_version()).await?;
+        converted.pop().map(Some).ok_or_else(|| Status::internal("an object was lost in its conversion"))
+    }
+
     /// Whether a custom resource was stored before its CRD's storage version changed.
     pub(super) fn has_old_storage_version(&self, kind: &Arc<Kind>, stored: &Object) -> bool {
         let served = self.served();

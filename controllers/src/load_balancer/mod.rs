@@ -79,7 +79,8 @@ impl LoadBalancers {
         let of_nodes = nodes.iter().filter_map(|node| node.status.as_ref()?.addresses.as_ref()).flatten();
         let of_machines = of_nodes.map(|one| one.address.clone()).chain(self.servers());
         taken.extend(of_machines.filter_map(|address| address.parse::<IpAddr>().ok()));
-        let chosen = plan::from_pool(service, given.get(key).map_or(&[], Vec::as_slice), pool, &taken);
+        let own = given.get(key).map_or(&[][..], Vec::as_slice);
+        let chosen = plan::from_pool_by_preference(service, own, pool, &taken, others.iter().map(Arc::as_ref));
         given.insert(key.clone(), chosen.iter().flatten().copied().collect());
         chosen
     }

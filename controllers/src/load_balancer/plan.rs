@@ -27,6 +27,9 @@ const ON_NODES: &str = "pintle.io/NodeAddresses";
 /// Condition type whose message lists the ports that a Service keeps while it has no address, as when its pod restarts.
 const HELD_PORTS: &str = "pintle.io/HeldPorts";
 
+/// The annotation of a Service with the addresses that it gets from the pool if they are free. A restore sets it.
+const PREFERRED: &str = "pintle.io/preferred-addresses";
+
 /// Words in the condition [`FORMER_ADDRESSES`]. A condition's message may have 32 KiB.
 const FORMER_PORTS: usize = 512;
 
@@ -271,6 +274,33 @@ pub fn taken<'s>(
     shown.chain(given.iter().filter(|(other, _)| *other != key).flat_map(|(_, addresses)| addresses.clone())).collect()
 }
 
+/// The addresses in the annotation [`PREFERRED`] of a Service that has none yet.
+fn preferred(service: &Service) -> Vec<IpAddr> {
+    let annotation = service.metadata.annotations.as_ref().and_then(|annotations| annotations.get(PREFERRED));
+    let Some(list) = annotation.filter(|_| is_ours(service) && ingress(service).is_empty()) else { return Vec::new() };
+    list.split(',').take(Family::ALL.len()).filter_map(|address| address.trim().parse().ok()).collect()
+}
+
+/// As [`from_pool`]. A Service without an address takes those that it prefers, and spares those that `others` do.
+pub(super) fn from_pool_by_preference<'s>(
+    service: &Service,
+    given: &[IpAddr],
+    pool: &Pool,
+    taken: &BTreeSet<IpAddr>,
+    others: impl IntoIterator<Item = &'s Service>,
+) -> Vec<Result<IpAddr, String>> {
+    if !given.is_empty() || !ingress(service).is_empty() {
+        return from_pool(service, given, pool, taken);
+    }
+
+    let own = preferred(service);
+    let mut avoided = taken.clone();
+    avoided.extend(others.into_iter().flat_map(preferred).filter(|address| !own.contains(address)));
+    let chosen = from_pool(service, &own, pool, &avoided);
+    // A preference is no reservation.
+    if chosen.iter().all(Result::is_ok) { chosen } else { from_pool(service, &own, pool, taken) }
+}
+
 /// Returns an address or an error message for each IP family of a Service. It takes the requested address, else the one
 /// it was `given` or has, else the first free one. A `PreferDualStack` Service gets only the families that the pool
 /// has.
@@ -396,6 +426,29 @@ mod tests {
         };
         assert_eq!(wishes("192.0.2.2"), Ok("192.0.2.2".to_owned()));
         assert!(wishes("192.0.2.1").is_err() && wishes("192.0.2.3").is_err() && wishes("x").is_err());
+    }
+
+    #[test]
+    fn preferred_address_is_taken_if_free_and_spared_while_there_is_another() {
+        let pool = Pool::new(&["192.0.2.1-192.0.2.2".to_owned()], &[]).expect("a pool");
+        let [first, second] = [1, 2].map(|last| IpAddr::from([192, 0, 2, last]));
+        let preferring = |address: IpAddr| {
+            let mut service = service("restored", 80, json!([]));
+            service.metadata.annotations = Some([(PREFERRED.to_owned(), address.to_string())].into());
+            service
+        };
+        let choose = |service: &Service, taken: &[IpAddr], others: &[Service]| {
+            from_pool_by_preference(service, &[], &pool, &taken.iter().copied().collect(), others).remove(0)
+        };
+
+        assert_eq!(choose(&preferring(second), &[], &[]), Ok(second));
+        assert_eq!(choose(&preferring(second), &[second], &[]), Ok(first));
+
+        let new = service("new", 80, json!([]));
+        assert_eq!(choose(&new, &[], &[preferring(first)]), Ok(second));
+        assert_eq!(choose(&new, &[second], &[preferring(first)]), Ok(first));
+        let holder = service("holder", 80, json!([{"ip": "192.0.2.1"}]));
+        assert_eq!(choose(&holder, &[], &[preferring(first)]), Ok(first));
     }
 
     #[test]

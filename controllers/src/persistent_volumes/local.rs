@@ -33,6 +33,8 @@ use crate::runtime::{
 pub const PROVISIONER: &str = claims::LOCAL_PROVISIONER;
 /// The finalizer of a PV whose directory still exists.
 const FINALIZER: &str = "pintle.io/local-volume";
+/// The annotation of a PV that was provisioned for a pod's ephemeral volume.
+const EPHEMERAL: &str = "pintle.io/ephemeral";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// An operation on a volume's directory.
@@ -261,11 +263,15 @@ fn volume(claim: &PersistentVolumeClaim, class: &StorageClass, node: &Node, name
     let host = host.map_or(node_name, String::as_str);
     let spec = claim.spec.as_ref();
     let requests = spec.and_then(|spec| spec.resources.as_ref()).and_then(|resources| resources.requests.as_ref());
+
+    let mut annotations = json!({claims::PROVISIONED_BY: PROVISIONER, claims::LOCAL_NODE: node_name});
+    let mut owners = claim.metadata.owner_references.iter().flatten();
+    if owners.any(|owner| owner.kind == "Pod" && owner.controller == Some(true)) {
+        annotations[EPHEMERAL] = json!("true");
+    }
+
     json!({
-        "metadata": {
-            "name": name, "finalizers": [FINALIZER],
-            "annotations": {claims::PROVISIONED_BY: PROVISIONER, claims::LOCAL_NODE: node_name},
-        },
+        "metadata": {"name": name, "finalizers": [FINALIZER], "annotations": annotations},
         "spec": {
             "capacity": {"storage": requests.and_then(|requests| requests.get("storage"))},
             "accessModes": spec.and_then(|spec| spec.access_modes.as_ref()),
@@ -379,7 +385,7 @@ impl Remover {
 
         let removal = async {
             if !self.retention.is_zero() {
-                deleted::keep(lead, node, volume, self.retention).await?;
+                deleted::keep(lead, node, volume, retention_of(volume, self.retention)).await?;
             }
             // This finds a directory only if the agent has not kept it.
             call_agent(lead, node, name, DirectoryOperation::Remove).await.map(drop)
@@ -387,6 +393,14 @@ impl Remover {
         removal.await.inspect_err(|error| {
             record(&self.recorder, volume, PendingEvent::warning("VolumeFailedDelete", error_message(error)));
         })
+    }
+}
+
+/// Agents discard the volumes that expire first, so the ephemeral ones of many short pods push out no other.
+fn retention_of(volume: &PersistentVolume, configured: Duration) -> Duration {
+    match claims::annotation(&volume.metadata, EPHEMERAL) {
+        Some(_) => configured.min(limits::EPHEMERAL_VOLUME_RETENTION),
+        None => configured,
     }
 }
 
@@ -502,6 +516,20 @@ mod tests {
         assert!(reaches("host-1") && !reaches("w1"));
         assert!(claims::is_reserved_for(&made, &claim(&["ReadWriteOnce"], "Filesystem")));
         assert_eq!(claims::size_of(&made).to_string(), "5Gi");
+    }
+
+    #[test]
+    fn ephemeral_volume_is_kept_for_a_shorter_time() {
+        let day = Duration::from_secs(86_400);
+        let retention = |owner: &str| {
+            let owners = json!([{"apiVersion": "v1", "kind": owner, "name": "o", "uid": "1", "controller": true}]);
+            let mut claim = claim(&["ReadWriteOnce"], "Filesystem");
+            claim.metadata.owner_references = serde_json::from_value(owners).expect("owners");
+            let made = volume(&claim, &StorageClass::default(), &Node::default(), "pvc-u", "/data/pvc-u");
+            retention_of(&serde_json::from_value(made).expect("a volume"), day)
+        };
+        assert_eq!(retention("Pod"), limits::EPHEMERAL_VOLUME_RETENTION);
+        assert_eq!(retention("StatefulSet"), day);
     }
 
     #[test]

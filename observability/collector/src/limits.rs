@@ -192,3 +192,5 @@ pub(crate) const DETECTION_PAUSE: Duration = Duration::from_secs(300);
 pub const ALERT_NAMES: usize = 5;
 /// Characters of a Node condition's message that an alert quotes. The node writes that text.
 pub(crate) const ALERT_NODE_TEXT: usize = 300;
+/// The time after which the restore of a namespace is an alert.
+pub(crate) const RESTORE_OVERDUE: Duration = Duration::from_secs(900);

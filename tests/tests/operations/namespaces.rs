@@ -223,6 +223,74 @@ fn no_workload_is_restored_without_its_secret() {
 }
 
 #[test]
+fn dry_run_does_not_name_what_the_caller_cannot_read() {
+    let servers = Servers::found("a", "");
+    let restore = lose_shop(&servers);
+    let rules = json!([
+        {"nonResourceURLs": ["/pintle/v1/cluster/restores"], "verbs": ["post"]},
+        {"apiGroups": ["pintle.io"], "resources": ["restores"], "verbs": ["administer"]},
+        {"apiGroups": ["", "apps"], "resources": ["namespaces", "deployments"], "verbs": ["get"]},
+    ]);
+    let role = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole",
+        "metadata": {"name": "restorer"}, "rules": rules});
+    servers.apply('a', &role.to_string());
+    servers.write("ann", &servers.at('a', "user add ann --role restorer").ok());
+
+    let mut output = String::new();
+    servers.until("the role applies", || {
+        let ran = servers.run(&format!("{restore} --dry-run --kubeconfig ann"));
+        output = ran.stdout + &ran.stderr;
+        output.contains("deployment/")
+    });
+    contains(&output, "secret/*");
+    assert!(!output.contains("secret/db"), "{output}");
+}
+
+/// Objects whose status, or stored version, the cluster cannot compute again.
+const REMEMBERED: &str = "
+{apiVersion: v1, kind: Namespace, metadata: {name: shop}}
+---
+{apiVersion: batch/v1, kind: CronJob, metadata: {name: report, namespace: shop},
+ spec: {schedule: '* * * * *', concurrencyPolicy: Forbid,
+        jobTemplate: {spec: {template: {spec: {restartPolicy: Never, containers: [{name: main, image: busybox}]}}}}}}
+---
+{apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, metadata: {name: widgets.example.com},
+ spec: {group: example.com, scope: Namespaced, names: {plural: widgets, kind: Widget}, versions: [
+   {name: v1beta1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}},
+   {name: v1, served: true, storage: false, schema: {openAPIV3Schema: {type: object}}}]}}
+";
+
+#[test]
+fn pool_addresses_active_jobs_and_resources_of_a_retired_version_come_back() {
+    let servers = Servers::found("a", "load-balancer-pool: [192.0.2.200-192.0.2.209]");
+    servers.apply('a', REMEMBERED);
+    servers.kubectl('a', "wait --for=condition=Established crd/widgets.example.com").ok();
+    servers.apply('a', "{apiVersion: example.com/v1, kind: Widget, metadata: {name: old, namespace: shop}}");
+    let retired = REMEMBERED.replace("served: true, storage: true", "served: false, storage: off");
+    servers.apply('a', &retired.replace("storage: false", "storage: true").replace("storage: off", "storage: false"));
+
+    let address = |name: &str| get(&servers, 'a', &format!("service {name}"), "{.status.loadBalancer.ingress[0].ip}");
+    for name in ["web", "db", "admin"] {
+        servers.kubectl('a', &format!("-n shop create service loadbalancer {name} --tcp=80")).ok();
+        servers.until("the Service has an address", || !address(name).is_empty());
+    }
+    let active = || get(&servers, 'a', "cronjob report", "{.status.active[*].uid}");
+    servers.until("a Job runs", || !active().is_empty());
+    let restore = format!("restore --namespace shop --to {}", now());
+    servers.kubectl('a', "delete namespace shop").ok();
+
+    servers.kubectl('a', "create service loadbalancer other --tcp=80").ok();
+    servers.kubectl('a', "wait --for=jsonpath={.status.loadBalancer.ingress[0].ip}=192.0.2.200 service/other").ok();
+    contains(&servers.at('a', &restore).ok(), "192.0.2.200 is taken");
+
+    servers.until("all have addresses", || ["web", "db", "admin"].iter().all(|name| !address(name).is_empty()));
+    assert_eq!(["db", "admin", "web"].map(address), ["192.0.2.201", "192.0.2.202", "192.0.2.203"]);
+    assert_eq!(active(), get(&servers, 'a', "jobs", "{.items[*].metadata.uid}"));
+    assert!(!active().is_empty());
+    assert_eq!(get(&servers, 'a', "widgets.v1.example.com", "{.items[*].metadata.name}"), "old");
+}
+
+#[test]
 fn objects_with_a_webhook_in_their_own_namespace_follow_its_pods() {
     let servers = Servers::found("a", "");
     let restore = lose_shop(&servers);

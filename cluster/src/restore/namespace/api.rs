@@ -23,6 +23,10 @@ impl<'a> Api<'a> {
         Self { coordinator, user, is_unavailable: AtomicBool::new(false) }
     }
 
+    pub fn may_get(&self, path: &str) -> bool {
+        self.coordinator.api.allows(&self.user, path)
+    }
+
     /// `None` if the object is missing.
     pub async fn get(&self, path: &str) -> Result<Option<Value>, Status> {
         match self.call(Method::GET, path, &Value::Null).await {

@@ -9,16 +9,24 @@ use jiff::Timestamp;
 use pintle_base::clock::{self, Instant};
 use serde_json::{Value, json};
 
+use super::Request;
 use super::api::Api;
-use super::plan::{PAUSED_UNTIL, RESTORE_SKIPS, RESTORING_TO, is_terminating, items, text};
+use super::plan::{PAUSED_UNTIL, RESTORE_ALLOWS_EMPTY, RESTORE_SKIPS, RESTORING_TO, is_terminating, items, text};
 use crate::limits;
 
 /// The field manager of the writes that are no part of a restored object.
 pub(super) const MANAGER: &str = "pintle";
 
-/// Refuses a namespace that cannot be restored to `time` now. Returns what an unfinished restore was told to skip.
-pub(super) async fn check(api: &Api<'_>, namespace: &str, time: Timestamp) -> Result<Vec<String>> {
-    let Some(live) = api.get(&path(namespace)).await? else { return Ok(Vec::new()) };
+/// The options of an unfinished restore.
+#[derive(Default)]
+pub(super) struct Unfinished {
+    pub skips: Vec<String>,
+    pub allows_empty_volumes: bool,
+}
+
+/// Refuses a namespace that cannot be restored to `time` now.
+pub(super) async fn check(api: &Api<'_>, namespace: &str, time: Timestamp) -> Result<Unfinished> {
+    let Some(live) = api.get(&path(namespace)).await? else { return Ok(Unfinished::default()) };
     ensure!(
         !is_terminating(&live),
         "namespace {namespace} is still being deleted; run this command again when it is gone"
@@ -33,12 +41,17 @@ pub(super) async fn check(api: &Api<'_>, namespace: &str, time: Timestamp) -> Re
         );
     }
 
-    match live["metadata"]["annotations"][RESTORE_SKIPS].as_str() {
-        Some(skips) if is_marked(&live) => {
-            serde_json::from_str(skips).with_context(|| format!("read the annotation {RESTORE_SKIPS} of {namespace}"))
-        }
-        _ => Ok(Vec::new()),
+    if !is_marked(&live) {
+        return Ok(Unfinished::default());
     }
+    let annotations = &live["metadata"]["annotations"];
+    let skips = serde_json::from_str(annotations[RESTORE_SKIPS].as_str().unwrap_or("[]"));
+    Ok(Unfinished {
+        skips: skips.with_context(|| format!("read the annotation {RESTORE_SKIPS} of {namespace}"))?,
+        // A restore to another moment may lose other volumes than those that the operator has given up.
+        allows_empty_volumes: annotations[RESTORE_ALLOWS_EMPTY] == "true"
+            && annotation(&live, RESTORING_TO) == Some(time),
+    })
 }
 
 pub(super) fn is_paused(namespace: &Value) -> bool {
@@ -56,15 +69,23 @@ pub(super) struct Marker<'a> {
     time: Timestamp,
     /// The value of [`RESTORE_SKIPS`].
     skips: Option<String>,
+    allows_empty_volumes: bool,
     is_set: bool,
     /// When the pause was last extended, while there is one.
     renewed: Option<Instant>,
 }
 
 impl<'a> Marker<'a> {
-    pub fn new(api: &'a Api<'a>, namespace: &str, time: Timestamp, skips: &[String]) -> Self {
-        let skips = (!skips.is_empty()).then(|| json!(skips).to_string());
-        Self { api, path: path(namespace), time, skips, is_set: false, renewed: None }
+    pub fn new(api: &'a Api<'a>, request: &Request) -> Self {
+        Self {
+            api,
+            path: path(&request.namespace),
+            time: request.time,
+            skips: (!request.skip.is_empty()).then(|| json!(request.skip).to_string()),
+            allows_empty_volumes: request.allow_empty_volumes,
+            is_set: false,
+            renewed: None,
+        }
     }
 
     pub fn is_paused(&self) -> bool {
@@ -79,6 +100,9 @@ impl<'a> Marker<'a> {
         if let Some(skips) = &self.skips {
             annotations[RESTORE_SKIPS] = json!(skips);
         }
+        if self.allows_empty_volumes {
+            annotations[RESTORE_ALLOWS_EMPTY] = json!("true");
+        }
     }
 
     /// Marks the Namespace, which exists, and extends its pause if it has one.
@@ -86,8 +110,12 @@ impl<'a> Marker<'a> {
         let live = self.api.get(&self.path).await?.context("the namespace was deleted during the restore")?;
         let is_paused = is_paused(&live);
 
-        let annotations =
-            json!({RESTORING_TO: self.time, RESTORE_SKIPS: self.skips, PAUSED_UNTIL: is_paused.then(pause_end)});
+        let annotations = json!({
+            RESTORING_TO: self.time,
+            RESTORE_SKIPS: self.skips,
+            RESTORE_ALLOWS_EMPTY: self.allows_empty_volumes.then_some("true"),
+            PAUSED_UNTIL: is_paused.then(pause_end),
+        });
         match self.api.patch(&self.path, MANAGER, &json!({"metadata": {"annotations": annotations}})).await {
             // Restoring objects into a namespace needs no permission to change the Namespace.
             Err(status) if status.code == 403 && !is_marked(&live) => return Ok(()),
@@ -130,7 +158,7 @@ impl<'a> Marker<'a> {
 
     pub async fn clear(self) -> Result<()> {
         if self.is_set {
-            self.annotate(json!({RESTORING_TO: null, RESTORE_SKIPS: null}))
+            self.annotate(json!({RESTORING_TO: null, RESTORE_SKIPS: null, RESTORE_ALLOWS_EMPTY: null}))
                 .await
                 .context("mark the restore as finished")?;
         }

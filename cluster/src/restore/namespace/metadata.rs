@@ -37,6 +37,17 @@ pub(super) fn owners(old: &Old, present: &[Value], uids: &Uids) -> Vec<Value> {
     owners
 }
 
+/// The references to the Jobs that a CronJob was running, with their current UIDs. Missing Jobs are left out.
+pub(super) fn active_jobs(old: &Old, uids: &Uids) -> Vec<Value> {
+    let current = |job: &Value| {
+        let uid = uids.get(text(&job["uid"]))?;
+        Some(
+            json!({"apiVersion": "batch/v1", "kind": "Job", "namespace": job["namespace"], "name": job["name"], "uid": uid}),
+        )
+    };
+    old.active_jobs().iter().filter_map(current).collect()
+}
+
 /// The old field managers, and those that have written the object since it was recreated.
 pub(super) fn managed_fields(old: &Old, live: &Value, uids: &Uids) -> Vec<Value> {
     let mut entries = items(&old.object["metadata"]["managedFields"]).to_vec();

@@ -13,6 +13,7 @@ mod marker;
 mod metadata;
 mod moment;
 pub mod plan;
+mod services;
 mod survey;
 mod volumes;
 mod writer;
@@ -24,6 +25,7 @@ use pintle_common::admin_api::RestoredObject;
 use serde::{Deserialize, Serialize};
 
 use self::api::Api;
+use self::marker::Unfinished;
 use self::moment::Moment;
 use self::survey::Survey;
 use crate::coordinator::Coordinator;
@@ -73,7 +75,8 @@ impl Coordinator {
     /// Unpacks a whole backup into one directory, so the caller runs one restore at a time.
     pub async fn restore_namespace(&self, user: UserInfo, mut request: Request) -> Result<Report> {
         let api = Api::new(self, user);
-        let mut earlier_skips = marker::check(&api, &request.namespace, request.time).await?;
+        let Unfinished { skips: mut earlier_skips, allows_empty_volumes } =
+            marker::check(&api, &request.namespace, request.time).await?;
 
         let mut moment = Moment::read(&self.parts, &request.namespace, request.time).await?;
         survey::check_patterns(&moment, &request.skip)?;
@@ -83,6 +86,10 @@ impl Coordinator {
         if !earlier_skips.is_empty() {
             moment.warnings.push(format!("as in the unfinished restore, this skips {}", earlier_skips.join(", ")));
             request.skip.extend(earlier_skips);
+        }
+        if allows_empty_volumes && !request.allow_empty_volumes {
+            moment.warnings.push("as in the unfinished restore, this allows empty volumes".to_owned());
+            request.allow_empty_volumes = true;
         }
 
         let survey = Survey::take(&api, moment, &request).await?;

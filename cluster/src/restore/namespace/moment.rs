@@ -20,7 +20,7 @@ pub(super) struct Moment {
     pub unreadable: Vec<(String, String)>,
     /// All PersistentVolumes, by name.
     pub volumes: BTreeMap<String, Value>,
-    /// The UIDs of the Jobs and pods that succeeded after that time.
+    /// The labels of the Jobs and pods that succeeded after that time.
     pub succeeded_later: BTreeSet<String>,
     pub warnings: Vec<String>,
 }

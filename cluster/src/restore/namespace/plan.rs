@@ -16,6 +16,10 @@ pub const RESTORING_TO: &str = "pintle.io/restoring-to";
 pub const PAUSED_UNTIL: &str = "pintle.io/paused-until";
 /// The annotation of a Namespace with the `--skip` patterns of an unfinished restore, as a JSON list.
 pub const RESTORE_SKIPS: &str = "pintle.io/restore-skips";
+/// The annotation of a Namespace whose unfinished restore has `--allow-empty-volumes`.
+pub const RESTORE_ALLOWS_EMPTY: &str = "pintle.io/restore-allows-empty-volumes";
+/// The annotation of a Service with the addresses that it gets from `load-balancer-pool` if they are free.
+pub const PREFERRED_ADDRESSES: &str = "pintle.io/preferred-addresses";
 
 /// What no workload may start without, in the order of creation. A token Secret needs its account, and a binding its
 /// Role. A LimitRange would reject the PVCs that predate it.
@@ -206,6 +210,11 @@ impl Old {
         status["currentRevision"].as_str()
     }
 
+    /// The Jobs in a CronJob's `status.active`. Its controller adds none that it has not created itself.
+    pub fn active_jobs(&self) -> &[Value] {
+        if self.is("batch/v1", "cronjobs") { items(&self.object["status"]["active"]) } else { &[] }
+    }
+
     /// Returns the reason why the object must not be recreated, if it shows one itself.
     pub fn skip_reason(&self) -> Option<&'static str> {
         if is_terminating(&self.object) {
@@ -259,7 +268,13 @@ impl Old {
         remove(&mut body, "/metadata", &["deletionTimestamp", "deletionGracePeriodSeconds"]);
 
         if self.is_namespace() {
-            remove(&mut body, "/metadata/annotations", &[RESTORING_TO, PAUSED_UNTIL, RESTORE_SKIPS]);
+            remove(
+                &mut body,
+                "/metadata/annotations",
+                &[RESTORING_TO, PAUSED_UNTIL, RESTORE_SKIPS, RESTORE_ALLOWS_EMPTY],
+            );
+        } else if self.is("v1", "services") {
+            remove(&mut body, "/metadata/annotations", &[PREFERRED_ADDRESSES]);
         } else if self.is("v1", "pods") {
             remove(&mut body, "/spec", &["priority", "ephemeralContainers"]);
             if !self.chooses_its_node() {
@@ -324,13 +339,21 @@ fn is_pod(owner: &Value) -> bool {
     owner["apiVersion"] == "v1" && owner["kind"] == "Pod"
 }
 
-/// The UIDs of the Jobs and pods that succeed in `versions`, the later states of those objects and their Namespace.
+/// The labels of the Jobs and pods that succeed in `versions`, the later states of those objects and their Namespace.
+/// Their UIDs do not matter, because an earlier restore may have run them.
 pub fn succeeded(versions: impl Iterator<Item = Old>) -> BTreeSet<String> {
-    // A container that is stopped by a deletion may exit with 0, although its work is not done.
-    let before_deletion = versions.take_while(|old| !(old.is_namespace() && is_terminating(&old.object)));
-    let succeeded =
-        before_deletion.filter(|old| old.has_ended("Succeeded", "Complete") && !is_terminating(&old.object));
-    succeeded.map(|old| old.uid().to_owned()).collect()
+    let mut succeeded = BTreeSet::new();
+    let mut is_namespace_deleted = false;
+    for old in versions {
+        if old.is_namespace() {
+            is_namespace_deleted = is_terminating(&old.object);
+        }
+        // A container that is stopped by a deletion may exit with 0, although its work is not done.
+        if old.has_ended("Succeeded", "Complete") && !is_namespace_deleted && !is_terminating(&old.object) {
+            succeeded.insert(old.label());
+        }
+    }
+    succeeded
 }
 
 /// Sorts the Namespace first, and each object after its controller.
@@ -387,17 +410,7 @@ pub fn release_volume(claim: &mut Value) {
     );
 }
 
-/// Clears a Service's cluster IPs and node ports, for when another Service has taken them.
-pub fn release_addresses(service: &mut Value) {
-    if service["spec"]["clusterIP"] != "None" {
-        remove(service, "/spec", &["clusterIP", "clusterIPs"]);
-    }
-    remove(service, "/spec", &["healthCheckNodePort"]);
-    let ports = service.pointer_mut("/spec/ports").and_then(Value::as_array_mut);
-    ports.into_iter().flatten().for_each(|port| remove(port, "", &["nodePort"]));
-}
-
-fn remove(object: &mut Value, pointer: &str, keys: &[&str]) {
+pub(super) fn remove(object: &mut Value, pointer: &str, keys: &[&str]) {
     if let Some(fields) = object.pointer_mut(pointer).and_then(Value::as_object_mut) {
         fields.retain(|key, _| !keys.contains(&key.as_str()));
     }
@@ -508,8 +521,11 @@ mod tests {
         terminating.object["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
 
         assert!(running.may_finish() && complete.skip_reason().is_some());
-        assert!(succeeded([running, complete.clone(), terminating.clone()].into_iter()).contains("Job"));
-        assert!(succeeded([terminating, complete].into_iter()).is_empty());
+        assert!(succeeded([running, complete.clone(), terminating.clone()].into_iter()).contains("job/x"));
+        assert!(succeeded([terminating.clone(), complete.clone()].into_iter()).is_empty());
+
+        let restored = old("v1", "Namespace", None);
+        assert!(succeeded([terminating, restored, complete].into_iter()).contains("job/x"));
     }
 
     #[test]

@@ -13,7 +13,7 @@ use super::metadata::{self, Uids};
 use super::moment::Moment;
 use super::plan::{self, Old, Stage, is_terminating, items, text};
 use super::volumes::{self, Data};
-use super::{Outcome, Report, Request, marker};
+use super::{Outcome, Report, Request, marker, services};
 use crate::limits;
 
 /// Why a StatefulSet with a [held revision](Old::held_revision) fails while its controller runs.
@@ -28,6 +28,10 @@ pub(super) struct Item {
     pub data: Data,
     /// It was recreated, and lacks its old owners and field managers.
     pub lacks_metadata: bool,
+    /// It is a Service whose address from the pool is taken.
+    pub has_lost_address: bool,
+    /// The caller may not read it, so the report does not name it.
+    is_hidden: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,11 +105,20 @@ impl Survey {
             is_paused: false,
             missing_claims: Vec::new(),
             volume_deadline: clock::now() + limits::RESTORE_VOLUME_WAIT,
+            balancer_addresses: None,
         };
         plan::sort_owners_first(&mut objects);
         for old in objects {
-            let mut item =
-                Item { old, state: State::Missing, detail: String::new(), data: Data::InPlace, lacks_metadata: false };
+            let is_hidden = !api.may_get(&old.path());
+            let mut item = Item {
+                old,
+                state: State::Missing,
+                detail: String::new(),
+                data: Data::InPlace,
+                lacks_metadata: false,
+                has_lost_address: false,
+                is_hidden,
+            };
             match surveyor.examine(&mut item).await {
                 Ok(()) => (),
                 Err(error) if item.old.is_namespace() => return Err(error),
@@ -203,6 +216,11 @@ impl Survey {
                     (Action::Skipped, "it waits for the failed objects".to_owned())
                 }
             };
+            if item.is_hidden {
+                let kind = text(&item.old.object["kind"]).to_lowercase();
+                let detail = format!("you may not read it; `--skip {kind}` leaves out all of its kind");
+                return RestoredObject { object: format!("{kind}/*"), action, detail };
+            }
             RestoredObject { object: item.old.label(), action, detail }
         };
         let objects = self.items.into_iter().map(row).chain(self.unreadable).collect();
@@ -250,6 +268,8 @@ struct Surveyor<'a> {
     /// The PVCs that had a volume, and are left out.
     missing_claims: Vec<Old>,
     volume_deadline: Instant,
+    /// The addresses of all load balancers, once they are listed.
+    balancer_addresses: Option<BTreeSet<String>>,
 }
 
 impl Surveyor<'_> {
@@ -262,6 +282,11 @@ impl Surveyor<'_> {
                 item.old.is_claim() && self.api.get(&item.old.path()).await?.is_some_and(|live| !is_terminating(&live));
             self.leave_out(item, "--skip names it", exists);
             return Ok(());
+        }
+
+        let registry = &self.api.coordinator.api.ctx().registry;
+        if let Some(converted) = registry.to_served_version(&item.old.resource, &item.old.object).await? {
+            item.old.object = converted;
         }
 
         let live = if self.namespace_exists { self.api.get(&item.old.path()).await? } else { None };
@@ -292,7 +317,9 @@ impl Surveyor<'_> {
                 item.compare(live);
             }
             None => {
+                ensure!(!item.is_hidden, "you may not read it");
                 self.check_served(&item.old).await?;
+                self.check_pool_addresses(item).await?;
                 if item.old.has_started() {
                     "it had not finished, and starts from the beginning".clone_into(&mut item.detail);
                 }
@@ -330,7 +357,7 @@ impl Surveyor<'_> {
         if let Some(reason) = old.skip_reason() {
             return Some(reason);
         }
-        if self.succeeded_later.contains(old.uid()) {
+        if self.succeeded_later.contains(&old.label()) {
             return Some("it completed after that time, and would run again");
         }
         if old.stage() == Stage::Configuration {
@@ -356,6 +383,9 @@ impl Surveyor<'_> {
             Data::Replaced if is_empty_allowed => "it has another volume, WITHOUT the old data".to_owned(),
             Data::Replaced => bail!("it exists without its old volume; delete it and its workloads to get that back"),
             Data::Gone(reason) if live.is_some() => bail!("its data is gone: {reason}; delete this PVC"),
+            Data::Gone(reason) if is_empty_allowed && item.old.object["spec"]["storageClassName"] == "" => {
+                format!("WITHOUT a volume, until you create an empty PersistentVolume: {reason}")
+            }
             Data::Gone(reason) if is_empty_allowed => format!("with a new, EMPTY volume: {reason}"),
             Data::Gone(reason) => bail!("its data is gone: {reason}"),
         };
@@ -363,6 +393,25 @@ impl Surveyor<'_> {
         // An interrupted restore has created the PVC, but not bound it.
         if matches!(item.data, Data::Retained { .. } | Data::OnNode { .. }) {
             item.state = State::Missing;
+        }
+        Ok(())
+    }
+
+    /// Notes if another Service has taken an address that this one had from `load-balancer-pool`.
+    async fn check_pool_addresses(&mut self, item: &mut Item) -> Result<()> {
+        let addresses = services::pool_addresses(&item.old);
+        if addresses.is_empty() {
+            return Ok(());
+        }
+
+        if self.balancer_addresses.is_none() {
+            let all = self.api.coordinator.list("/api/v1/services", "", services::balancer_addresses).await?;
+            self.balancer_addresses = Some(all.into_iter().flatten().collect());
+        }
+        let is_taken = |address: &String| self.balancer_addresses.as_ref().is_some_and(|all| all.contains(address));
+        if let Some(address) = addresses.into_iter().find(is_taken) {
+            item.detail = format!("with a NEW load balancer address, because {address} is taken");
+            item.has_lost_address = true;
         }
         Ok(())
     }

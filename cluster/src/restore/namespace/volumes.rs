@@ -167,9 +167,9 @@ fn is_older(volume: &Value, deleted: &Value) -> bool {
 }
 
 impl Data {
-    /// Puts the directory of a local volume back in place. Returns whether it was among the deleted ones.
-    pub async fn recover(&mut self, api: &Api<'_>) -> Result<bool> {
-        let Self::OnNode { node, volume } = self else { return Ok(false) };
+    /// Puts the directory of a local volume back in place. Returns when it was deleted, if it was among the kept ones.
+    pub async fn recover(&mut self, api: &Api<'_>) -> Result<Option<i64>> {
+        let Self::OnNode { node, volume } = self else { return Ok(None) };
 
         let before = api.get(&directory_path(node, volume)).await;
         let before = before.with_context(|| format!("ask node {node} for its volume"))?.unwrap_or_default();
@@ -182,19 +182,16 @@ impl Data {
         if let Some(path) = response.get("path") {
             volume["spec"]["local"]["path"] = path.clone();
         }
-        Ok(before["state"] == "kept")
+        Ok(before["deleted"].as_i64())
     }
 
     /// Undoes [`Self::recover`], unless the PersistentVolume exists. Without one, nothing would ever free the directory.
-    pub async fn set_aside(&self, api: &Api<'_>) -> Result<()> {
+    pub async fn set_aside(&self, api: &Api<'_>, deleted: i64) -> Result<()> {
         let Self::OnNode { node, volume } = self else { return Ok(()) };
         if api.get(&volume_path(text(&volume["metadata"]["name"]))).await?.is_some() {
             return Ok(());
         }
 
-        // With this time, no later PersistentVolume of the name can claim the directory.
-        let created: Timestamp = text(&volume["metadata"]["creationTimestamp"]).parse()?;
-        let deleted = created.as_second() + 1;
         let seconds = api.coordinator.parts.backups.settings.history.max(limits::RESTORE_PAUSE).as_secs();
 
         let path = format!("{}?deleted={deleted}&seconds={seconds}", directory_path(node, volume));

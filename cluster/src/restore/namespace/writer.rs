@@ -16,7 +16,7 @@ use super::metadata::{self, MANAGER, Uids};
 use super::plan::{self, Old, Stage, is_terminating, items, text};
 use super::survey::{Item, NEEDS_PAUSE, State, Survey};
 use super::volumes::Data;
-use super::{Report, Request};
+use super::{Report, Request, services};
 use crate::limits;
 
 pub(super) async fn write(api: &Api<'_>, survey: Survey, request: &Request) -> Result<Report> {
@@ -25,7 +25,7 @@ pub(super) async fn write(api: &Api<'_>, survey: Survey, request: &Request) -> R
         return Ok(survey.report(false));
     }
 
-    let marker = Marker::new(api, &request.namespace, request.time, &request.skip);
+    let marker = Marker::new(api, request);
     let mut writer = Writer { api, namespace: &request.namespace, survey, marker, is_paused: false };
     writer.is_paused = writer.begin().await?;
     for stage in Stage::order(writer.is_paused) {
@@ -90,6 +90,8 @@ impl Writer<'_> {
         let objects: Vec<&Old> = self.survey.items.iter().map(|item| &item.old).collect();
         let mut order = plan::creation_order(&objects, stage);
         order.retain(|at| self.survey.items[*at].state == State::Missing);
+        // Such a Service takes the first free address, which may be the old one of another.
+        order.sort_by_key(|at| self.survey.items[*at].has_lost_address);
 
         for at in &order {
             self.marker.renew().await?;
@@ -193,12 +195,12 @@ impl Writer<'_> {
 
 /// Creates an object, with the volume of a PVC.
 async fn restore(api: &Api<'_>, item: &mut Item, uids: &mut Uids) -> Result<()> {
-    let was_kept = item.data.recover(api).await?;
+    let deleted = item.data.recover(api).await?;
 
     let result = create_and_connect(api, item, uids).await;
     if result.is_err()
-        && was_kept
-        && let Err(error) = item.data.set_aside(api).await
+        && let Some(deleted) = deleted
+        && let Err(error) = item.data.set_aside(api, deleted).await
     {
         return result.context(format!("its directory stays on its node until the restore is continued ({error:#})"));
     }
@@ -228,6 +230,7 @@ fn request_body(item: &Item, uids: &Uids) -> Value {
     if matches!(item.data, Data::Gone(_)) {
         plan::release_volume(&mut body);
     }
+    services::prefer_pool_addresses(&item.old, &mut body);
 
     let owners = metadata::owners(&item.old, &[], uids);
     if !owners.is_empty() {
@@ -240,13 +243,22 @@ fn request_body(item: &Item, uids: &Uids) -> Value {
 async fn create(api: &Api<'_>, item: &mut Item, mut body: Value, uids: &mut Uids) -> Result<Value> {
     let collection = item.old.collection();
     let mut created = api.create(&collection, MANAGER, &body).await;
-    if item.old.is("v1", "services") && created.as_ref().is_err_and(|status| status.code == 422) {
+    let mut released = Vec::new();
+    while let Err(status) = &created
+        && status.code == 422
+        && item.old.is("v1", "services")
+    {
         // After an attempt with an unknown outcome, the Service itself may have the addresses.
-        plan::release_addresses(&mut body);
-        created = api.create(&collection, MANAGER, &body).await;
-        if created.is_ok() {
-            "with a new IP and node ports".clone_into(&mut item.detail);
+        let fields = services::release_refused(&mut body, &status.message);
+        if fields.is_empty() {
+            break;
         }
+        released.extend(fields);
+        created = api.create(&collection, MANAGER, &body).await;
+    }
+    if created.is_ok() && !released.is_empty() {
+        let separator = if item.detail.is_empty() { "" } else { "; " };
+        item.detail += &format!("{separator}with a new {}", released.join(", "));
     }
 
     let (live, is_own) = match created {
@@ -277,6 +289,8 @@ async fn create(api: &Api<'_>, item: &mut Item, mut body: Value, uids: &mut Uids
 
 async fn restore_metadata(api: &Api<'_>, old: &Old, uids: &Uids) -> Result<()> {
     let path = old.path();
+    list_active_jobs(api, old, uids).await.context("list its running Jobs")?;
+
     for _ in 0..limits::RESTORE_CONFLICT_RETRIES {
         // A Job with a time to live may be gone already.
         let Some(live) = api.get(&path).await? else { return Ok(()) };
@@ -297,6 +311,29 @@ async fn restore_metadata(api: &Api<'_>, old: &Old, uids: &Uids) -> Result<()> {
             Ok(_) => (),
             Err(status) if status.code == 409 => clock::sleep(limits::RESTORE_POLL).await,
             Err(status) => return Err(status.into()),
+        }
+    }
+    bail!("it keeps changing")
+}
+
+/// Without this, a CronJob would start its next Job beside the restored one, whatever its concurrency policy says.
+async fn list_active_jobs(api: &Api<'_>, old: &Old, uids: &Uids) -> Result<()> {
+    let restored = metadata::active_jobs(old, uids);
+    if restored.is_empty() {
+        return Ok(());
+    }
+
+    let path = old.path();
+    for _ in 0..limits::RESTORE_CONFLICT_RETRIES {
+        let Some(live) = api.get(&path).await? else { return Ok(()) };
+        let is_other = |listed: &&Value| restored.iter().all(|job| job["uid"] != listed["uid"]);
+        let active: Vec<&Value> = items(&live["status"]["active"]).iter().filter(is_other).chain(&restored).collect();
+
+        let unchanged = json!({"resourceVersion": live["metadata"]["resourceVersion"]});
+        let change = json!({"metadata": unchanged, "status": {"active": active}});
+        match api.patch(&format!("{path}/status"), MANAGER, &change).await {
+            Err(status) if status.code == 409 => clock::sleep(limits::RESTORE_POLL).await,
+            patched => return patched.map(drop).map_err(Into::into),
         }
     }
     bail!("it keeps changing")

@@ -276,6 +276,7 @@ impl Evaluator {
             unarmed_nodes: unarmed.filter_map(|node| node.metadata.name.clone()).collect(),
             detection_paused: self.cluster.server.node_detection_paused_for(),
             nodes_short_of_disk: named("DiskPressure", true),
+            restores: self.cluster.reflectors.of::<Namespace>().list().iter().filter_map(|it| restore(it)).collect(),
             founded: home.and_then(|home| Some(home.metadata.creation_timestamp.as_ref()?.0.as_second())),
             last_backup: saved.map(Timestamp::as_second),
             backup_age: self.records.options.backup_age,
@@ -383,6 +384,12 @@ fn current_condition<'a>(node: &'a Node, kind: &str, status: &str) -> Option<&'a
     let conditions = node.status.as_ref()?.conditions.as_ref()?;
     conditions.iter().find(|one| one.type_ == "Ready" && one.status == "True")?;
     conditions.iter().find(|one| one.type_ == kind && one.status == status)
+}
+
+/// The namespace's name, and since when its restore is unfinished.
+fn restore(namespace: &Namespace) -> Option<(String, i64)> {
+    let condition = conditions(namespace).iter().find(|one| one.type_ == "RestoreIncomplete")?;
+    Some((namespace.metadata.name.clone()?, condition.last_transition_time.as_ref()?.0.as_second()))
 }
 
 fn conditions(namespace: &Namespace) -> &[NamespaceCondition] {

@@ -69,6 +69,8 @@ pub(super) struct Facts {
     /// For how long overload has paused the detection of node failures.
     pub detection_paused: Duration,
     pub nodes_short_of_disk: Vec<String>,
+    /// The namespaces whose restore has not finished, each with the time when it began.
+    pub restores: Vec<(String, i64)>,
     pub founded: Option<i64>,
     pub last_backup: Option<i64>,
     pub backup_age: Duration,
@@ -82,7 +84,7 @@ pub(super) struct Rule {
     pub next: &'static str,
 }
 
-pub(super) static RULES: [Rule; 21] = [
+pub(super) static RULES: [Rule; 22] = [
     Rule {
         name: "QuorumAtRisk",
         severity: "critical",
@@ -173,6 +175,12 @@ pub(super) static RULES: [Rule; 21] = [
         severity: "warning",
         check: backup,
         next: "Run `pintle backup save`; `pintle status` says why scheduled backups fail.",
+    },
+    Rule {
+        name: "RestoreUnfinished",
+        severity: "warning",
+        check: restores,
+        next: "`kubectl describe namespace NAME` has the command that continues it.",
     },
     Rule { name: "NodeNotReady", severity: "warning", check: nodes, next: "Run `pintle why node/NAME`." },
     Rule {
@@ -304,6 +312,12 @@ fn backup_jobs(facts: &Facts) -> Option<String> {
 fn verification(facts: &Facts) -> Option<String> {
     let unverified = facts.reports().filter(|(_, report)| report.has_unverified_backups);
     listed("The test restore has failed or is overdue", unverified.map(|(name, _)| name.to_owned()))
+}
+
+fn restores(facts: &Facts) -> Option<String> {
+    let is_overdue = |since: i64| facts.now.saturating_sub(since) > limits::RESTORE_OVERDUE.as_secs() as i64;
+    let overdue = facts.restores.iter().filter(|(_, since)| is_overdue(*since));
+    listed("The restore of these namespaces has not finished", overdue.map(|(name, _)| name.clone()))
 }
 
 fn backup(facts: &Facts) -> Option<String> {
@@ -441,6 +455,13 @@ mod tests {
             "BackupFailing: Backups fail: upload on s1. \
              BackupUnverified: The test restore has failed or is overdue: s2."
         );
+    }
+
+    #[test]
+    fn restore_is_an_alert_only_when_it_is_overdue() {
+        let restores = vec![("shop".to_owned(), 1000), ("blog".to_owned(), 4900)];
+        let facts = Facts { now: 5000, restores, ..servers("u") };
+        assert_eq!(firing(&facts), "RestoreUnfinished: The restore of these namespaces has not finished: shop.");
     }
 
     #[test]
