@@ -77,7 +77,8 @@ pub(super) async fn start(
         ..StoreOptions::default()
     };
     let (store, machine) = member::open(&config.data_dir.join(STATE_DIR), options)?;
-    if has_data && found.version != stamp.version && !me.witness {
+    // Going back must not depend on another backup, nor displace the one from before the upgrade.
+    if has_data && found.version != stamp.version && !me.witness && !crate::install::upgrade::is_going_back() {
         let cluster = shared::read(&store).await?.cluster_id;
         before_upgrade(&backup::owner(config), &backup::settings(config)?, &store, cluster).await?;
     }

@@ -37,7 +37,7 @@ impl Packages {
         Self { directory: data_dir.join(DIRECTORY) }
     }
 
-    /// Finds the package of `build`, and verifies it if its last chunk has arrived.
+    /// Finds the package of `build`, and verifies it if it is complete.
     ///
     /// # Errors
     /// It was damaged on its way, and is now removed. Or the disk has no room for the rest.
@@ -45,7 +45,11 @@ impl Packages {
         let path = self.path(&build.digest)?;
         let _lock = self.lock()?;
         if length(&path)? > 0 {
-            return Ok(Held::Complete(path));
+            if digest(&path)? == build.digest {
+                return Ok(Held::Complete(path));
+            }
+            tracing::warn!(path = %path.display(), "a stored package is damaged, and is fetched again");
+            fs::remove_file(&path).with_context(|| format!("remove {}", path.display()))?;
         }
 
         let partial = path.with_extension(PARTIAL);
@@ -113,6 +117,11 @@ impl Packages {
         let prune = || {
             for entry in fs::read_dir(&self.directory)? {
                 let entry = entry?;
+                // An operator may keep other files in a directory of this name.
+                let name = entry.path().file_stem().map(|stem| stem.to_string_lossy().into_owned());
+                if name.is_none_or(|name| self.path(&name).is_err()) {
+                    continue;
+                }
                 let elapsed = clock::wall().duration_since(entry.metadata()?.modified()?);
                 // A file from before the clock was set back must not stay until the clock has caught up.
                 if elapsed.unwrap_or_else(|ahead| ahead.duration()) >= age {

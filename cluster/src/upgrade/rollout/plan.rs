@@ -118,10 +118,12 @@ impl Node {
         match reported {
             Standing::FollowsServer if runs_build => Standing::Done,
             Standing::Unreported if is_silent && runs_build && !may_go_back => Standing::Done,
+            // It was left out for its silence, and has come back.
+            Standing::Prepared if self.is_ready == Some(true) => Standing::Prepared,
             Standing::Unreported | Standing::Busy(_) | Standing::Prepared if is_silent => {
                 Standing::Unable(format!("its agent does not respond; repeat this command when it does, or {BY_HAND}"))
             }
-            Standing::Prepared if self.is_ready == Some(false) && !rollout.options.force => {
+            Standing::Prepared | Standing::FollowsServer if self.is_ready == Some(false) && !rollout.options.force => {
                 unable("it is not Ready; repair it, or add --force")
             }
             reported => reported,
@@ -362,8 +364,11 @@ fn next_turn(rollout: &Rollout, cluster: &Cluster) -> BTreeSet<String> {
         return BTreeSet::from([server.machine.clone()]);
     }
 
-    let nodes = cluster.nodes.iter().filter(|node| node.standing(rollout) == Standing::Prepared);
-    nodes.take(rollout.options.parallel).map(|node| node.machine.clone()).collect()
+    let mut nodes: Vec<&Node> =
+        cluster.nodes.iter().filter(|node| node.standing(rollout) == Standing::Prepared).collect();
+    // With --force, a node that is broken for another reason would keep all later ones from their turn.
+    nodes.sort_by_key(|node| node.is_ready != Some(true));
+    nodes.into_iter().take(rollout.options.parallel).map(|node| node.machine.clone()).collect()
 }
 
 /// Why the operator must decide before `turn` begins.
@@ -381,10 +386,11 @@ fn refusal(rollout: &Rollout, cluster: &Cluster, turn: &BTreeSet<String>, is_ser
             return Some("some machines cannot take this package; add --partial to leave them out".to_owned());
         }
     }
-    if is_servers_turn && voters < 3 && !rollout.options.allow_downtime {
-        return Some(
-            "with fewer than three voting servers, the API is down while one restarts; add --allow-downtime".to_owned(),
-        );
+    let with_api = cluster.servers.iter().filter(|server| server.is_voter && !server.is_witness).count();
+    if is_servers_turn && (voters < 3 || with_api < 2) && !rollout.options.allow_downtime {
+        let text = "with fewer than three voting servers, or only one with an API, the API is down while one restarts; \
+                    add --allow-downtime";
+        return Some(text.to_owned());
     }
     None
 }
@@ -491,10 +497,11 @@ pub fn notice(rollout: &Rollout, versions: &[String], now: i64) -> Option<String
         Stage::Preparing | Stage::Installing if is_driven(rollout, now) => {
             Some(format!("{} is upgrading the cluster to {version}: {count}.", rollout.user))
         }
-        _ if done == versions.len() => None,
+        // Also if the rest was done by hand, because it keeps a new format from being confirmed.
         Stage::Preparing | Stage::Installing => {
             Some(format!("The upgrade to {version} is paused, because its command has ended: {count}. {next}."))
         }
+        _ if done == versions.len() => None,
         Stage::Refused(reason) if is_mixed => Some(format!("The upgrade to {version} was refused: {reason}. {count}.")),
         Stage::Stopped(reason) if is_mixed || is_recent => {
             Some(format!("The upgrade to {version} has stopped: {reason}. {count}. {next}."))

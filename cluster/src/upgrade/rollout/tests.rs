@@ -245,3 +245,27 @@ fn node_that_went_down_on_trial_does_not_count_as_upgraded() {
         contains(&found, wanted);
     }
 }
+
+#[test]
+fn unready_agent_on_a_server_is_found_before_that_server_installs() {
+    let refused = outcome(|cluster, _| {
+        cluster.nodes[0].report = report(State::FollowsServer);
+        cluster.nodes[0].is_ready = Some(false);
+    });
+    contains(&refused, "Refused(\"some machines cannot take this package");
+}
+
+#[test]
+fn only_server_with_an_api_restarts_only_if_downtime_is_allowed() {
+    contains(&outcome(|cluster, _| cluster.servers[2].is_witness = true), "--allow-downtime");
+}
+
+#[test]
+fn broken_node_has_its_turn_last() {
+    let turn = outcome(|cluster, options| {
+        cluster.servers.iter_mut().for_each(|server| server.report = report(State::Current));
+        cluster.nodes[0].is_ready = Some(false);
+        options.force = true;
+    });
+    contains(&turn, r#"Installing {"node w"}"#);
+}

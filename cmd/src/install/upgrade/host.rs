@@ -51,6 +51,7 @@ pub(super) fn is_on_trial(unit: &str) -> Result<bool> {
 pub(super) fn observe(unit: &str, build: &Build) -> Result<Local> {
     let mut local = Local { version: VERSION.to_owned(), ..Local::default() };
     match owner(unit)? {
+        Owner::Operator(_) if systemd::is_booted() && has_opted_out()? => local.obstacle = Some(State::OptedOut),
         Owner::Operator(reason) => local.obstacle = Some(State::Unable(reason)),
         Owner::Server if has_opted_out()? => local.obstacle = Some(State::OptedOut),
         Owner::Server => local.obstacle = Some(State::FollowsServer),

@@ -24,10 +24,12 @@ mod units;
 
 use anyhow::{Result, ensure};
 use pintle_cluster::data_dir::FORMAT;
+use pintle_cluster::upgrade::rollout::machine::Trial;
 use serde_json::json;
 
 use super::Installation;
 use crate::VERSION;
+use crate::server::ServerConfig;
 
 /// The binary that packages install, and that their units run.
 const BINARY: &str = "/usr/bin/pintle";
@@ -35,10 +37,18 @@ const BINARY: &str = "/usr/bin/pintle";
 /// Prints this build's description, for the package and for the installer of another build.
 pub(crate) fn describe(checks_config: bool) -> Result<()> {
     if checks_config {
-        Installation::read()?;
+        let Installation { server, agent } = Installation::read()?;
+        server.as_ref().map(ServerConfig::check).transpose()?;
+        agent.as_ref().map(crate::agent::options).transpose()?;
     }
     println!("{}", json!({"version": VERSION, "format": FORMAT, "architecture": std::env::consts::ARCH}));
     Ok(())
+}
+
+/// Whether a trial on this machine is going back to this build. Blocks.
+pub(crate) fn is_going_back() -> bool {
+    let trial = state::read::<Trial>(state::TRIAL).ok().flatten();
+    trial.is_some_and(|trial| trial.has_begun && trial.order.build.version != VERSION)
 }
 
 /// Fails during a trial, which would start the services again.

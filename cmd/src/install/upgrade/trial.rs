@@ -12,7 +12,7 @@ use pintle_cluster::upgrade::rollout::wire::Order;
 
 use super::staged::Staged;
 use super::units::{self, Properties, systemctl};
-use super::{files, limits, state};
+use super::{files, limits, package, state};
 use crate::VERSION;
 
 const PREVIOUS_BINARY: &str = "/usr/libexec/pintle-upgrade/previous";
@@ -105,6 +105,12 @@ fn install(trial: &mut Trial) -> Result<()> {
 }
 
 fn revert(trial: &mut Trial, failure: String) -> Result<()> {
+    let is_foreign = |installed: &String| installed != VERSION && *installed != trial.order.build.version;
+    if let Some(installed) = package::installed_version().filter(is_foreign) {
+        record(trial, Some(format!("{failure}; {installed} was installed there by hand meanwhile, and stays")));
+        return Ok(());
+    }
+
     tracing::error!(reason = failure, version = VERSION, "going back");
     let staged = Staged::load()?;
     trial.failure = Some(failure.clone());
@@ -215,6 +221,10 @@ impl<'a> Restarted<'a> {
         // It holds no state and reports no readiness, and the network stays up without it.
         if self.unit == units::NODE_NETWORK {
             return Ok(Verdict::Ready);
+        }
+        // It has exited with a code after which systemd does not start it again.
+        if now.get("SubState") == "failed" {
+            return Ok(Verdict::Crashes);
         }
         let crashes = now.restarts() - self.restarts;
         let running = if now.get("ActiveState") == "active" { invocation } else { "" };

@@ -15,7 +15,7 @@ pub(super) struct Properties(String);
 
 impl Properties {
     pub(super) fn of(unit: &str) -> Result<Self> {
-        let wanted = "--property=LoadState,ActiveState,UnitFileState,MainPID,NRestarts,InvocationID";
+        let wanted = "--property=LoadState,ActiveState,SubState,UnitFileState,MainPID,NRestarts,InvocationID";
         host::run("systemctl", &["show", wanted, unit]).map(Self)
     }
 
