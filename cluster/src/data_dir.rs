@@ -176,6 +176,9 @@ pub fn refuse_incomplete_restore(data_dir: &Path) -> Result<()> {
     Err(exit::with(Exit::Conflict, text))
 }
 
+/// The [`Scratch`] of restores in a data directory. It is emptied, so it has a name that no operator would give.
+pub const RESTORE_SCRATCH: &str = ".pintle-restore";
+
 /// A private directory for temporary files, removed when dropped. One that a killed process left is emptied first.
 pub struct Scratch(PathBuf);
 

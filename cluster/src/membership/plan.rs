@@ -61,8 +61,12 @@ pub fn admit(members: &[PeerStatus], mut new: MemberConfig, random: u64) -> Resu
         )));
     }
 
-    // Random, since an id must never be used again; below 2^53 for programs that read JSON numbers as floats.
-    Ok(MemberConfig { id: (1 << 32) + random % (1 << 52), ..new })
+    Ok(MemberConfig { id: member_id(random), ..new })
+}
+
+/// Random, since an id must never be used again; below 2^53 for programs that read JSON numbers as floats.
+pub fn member_id(random: u64) -> u64 {
+    (1 << 32) + random % (1 << 52)
 }
 
 /// The member `name`, unless the cluster would have no API without it. Raft checks the quorum.
@@ -102,7 +106,13 @@ pub fn recall(settings: &Settings, record: &MemberRecord, ca_keys: &[String]) ->
         return None;
     }
 
-    let members = record::merge(&settings.me.name, &settings.members, &record.members);
+    // The other configured servers were removed, or left behind by a restore, and would be awaited forever.
+    let was_alone = matches!(&record.members[..], [only] if only.name == settings.me.name);
+    let members = if was_alone {
+        vec![settings.me.clone()]
+    } else {
+        record::merge(&settings.me.name, &settings.members, &record.members)
+    };
     Some(Settings { join: true, members, ..settings.clone() })
 }
 
@@ -333,6 +343,17 @@ mod tests {
     fn only_server_without_data_is_refused() {
         let refusal = require_others(&recalled(&[member("a", "10.0.0.9")])).expect_err("refused").to_string();
         assert!(refusal.contains("pintle restore") && refusal.ends_with("member-a.json"), "{refusal}");
+    }
+
+    #[test]
+    fn last_server_of_a_shrunk_cluster_does_not_wait_for_the_removed_ones() {
+        let configured = vec![member("a", "10.0.0.1"), member("bb", "10.0.0.2")];
+        let settings = Settings { me: configured[0].clone(), members: configured.clone(), ..Settings::default() };
+        let keys = ["key".to_owned()];
+        let record = MemberRecord { id: 1, ca_keys: keys.to_vec(), members: configured[..1].to_vec() };
+
+        let recalled = recall(&settings, &record, &keys).expect("the record applies");
+        assert!(require_others(&recalled).is_err());
     }
 
     #[test]

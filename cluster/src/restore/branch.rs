@@ -25,6 +25,7 @@ pub fn record(branch: &Branch, changes: &mut Changes) -> Result<()> {
 pub fn forget_keys(contents: &Contents, changes: &mut Changes) {
     changes.insert(key(ID), None);
     changes.insert(key(ROTATION), None);
+    changes.extend(contents.join_tokens.iter().map(|key| (key.clone(), None)));
     for id in contents.servers.keys() {
         changes.insert(key(&format!("{SERVERS}{id}")), None);
     }

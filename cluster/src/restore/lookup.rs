@@ -34,6 +34,8 @@ pub struct Recovery<'a> {
     /// Chooses among histories that ran at the same time.
     pub history: Option<HistoryId>,
     pub progress: Option<&'a Progress>,
+    /// Whether to read the latest state for its revocations. Nothing else shows that the last key record was deleted.
+    pub checks_revocations: bool,
     /// Whether `history` only follows from a named file, and is not the operator's choice.
     pub(super) has_named_file: bool,
     pub(super) secret: Secret,
@@ -75,6 +77,7 @@ impl<'a> Recovery<'a> {
             cluster,
             history: None,
             progress: None,
+            checks_revocations: false,
             has_named_file: false,
             secret,
             scratch,
@@ -284,7 +287,7 @@ impl<'a> Recovery<'a> {
             }
             (Refusal::Uncovered { before, after }, Moment::At(time)) => {
                 let cause = lost.next_back().map(|damage| format!(" ({damage})")).unwrap_or_default();
-                format!("{time:.0} cannot be restored{cause}; {}", nearest(*before, *after))
+                format!("{time} cannot be restored{cause}; {}", nearest(*before, *after))
             }
             (Refusal::Uncovered { .. }, Moment::Latest) => "no moment can be restored".to_owned(),
         };

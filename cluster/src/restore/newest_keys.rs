@@ -39,8 +39,8 @@ pub(super) struct Source {
     server: String,
     revision: i64,
     record: KeyRecord,
-    /// Of a history that ran beside the one that the operator has chosen. Only its revocations count.
-    is_rival: bool,
+    /// As for a history that ran beside the one that the operator has chosen.
+    counts_only_revocations: bool,
 }
 
 impl NewestKeys {
@@ -53,8 +53,9 @@ impl NewestKeys {
             *known = (*known).max(*until);
         }
 
-        let own: Vec<&Source> = sources.iter().filter(|source| !source.is_rival).collect();
-        let rotation = own.iter().filter_map(|source| source.record.rotation.clone()).max_by_key(|it| it.serial);
+        let own: Vec<&Source> = sources.iter().filter(|source| !source.counts_only_revocations).collect();
+        let rotations = of_newest_history(&own).filter_map(|source| source.record.rotation.clone());
+        let rotation = rotations.max_by_key(|it| it.serial);
         let bundles = bundles(&own, base.as_ref());
         Self { bundles, revoked, rotation, sources, base }
     }
@@ -87,9 +88,14 @@ impl Recovery<'_> {
         for (name, record) in names.into_iter().zip(records) {
             let is_rival = name.origin.history.is_some_and(|id| rivals.contains(&HistoryId(id)));
             let Some(record) = record else { continue };
-            sources.push(Source { server: name.origin.server, revision: name.revision, record, is_rival });
+            sources.push(Source {
+                server: name.origin.server,
+                revision: name.revision,
+                record,
+                counts_only_revocations: is_rival,
+            });
         }
-        if is_complete {
+        if is_complete && !self.checks_revocations {
             return (sources, None);
         }
 
@@ -97,9 +103,10 @@ impl Recovery<'_> {
         let history = chosen.filter(|_| !rivals.is_empty());
         match self.read_latest_state(history).await {
             Ok(source) => {
-                sources.extend(source);
+                sources.extend(source.map(|source| Source { counts_only_revocations: is_complete, ..source }));
                 (sources, None)
             }
+            Err(_) if is_complete => (sources, None),
             Err(error) => {
                 let warning = format!("later revocations and key changes may be undone, so repeat them: {error:#}");
                 (sources, Some(warning))
@@ -164,7 +171,7 @@ impl Recovery<'_> {
             server: found.base.name.origin.server,
             revision: found.base.revision,
             record,
-            is_rival: false,
+            counts_only_revocations: false,
         }))
     }
 }
@@ -218,12 +225,23 @@ fn bundles(sources: &[&Source], base: Option<&(Bundle, i64)>) -> Vec<Bundle> {
     let mut all: Vec<Bundle> = base.map(|(bundle, _)| bundle).into_iter().chain(recorded).cloned().collect();
     let Some(mut newest) = newest_settings(sources, base).cloned() else { return all };
 
-    let keys = all.iter().map(|bundle| &bundle.keys).max_by_key(|keys| keys.keyring.serial);
+    // Serials count only within a history: a restore of a single old file sets the keys back.
+    let began = of_newest_history(sources).next().map_or(0, |source| source.revision);
+    let current_base = base.filter(|(_, revision)| *revision >= began).map(|(bundle, _)| bundle);
+    let current = of_newest_history(sources).map(|source| &source.record.bundle).chain(current_base);
+    let keys = current.map(|bundle| &bundle.keys).max_by_key(|keys| keys.keyring.serial);
     if let Some(keys) = keys.filter(|keys| keys.keyring.serial > newest.keys.keyring.serial) {
         newest.keys = keys.clone();
     }
     all.push(newest);
     all
+}
+
+/// Those of `sources`, which are oldest first, that are of the same history as the last.
+fn of_newest_history<'a>(sources: &[&'a Source]) -> impl Iterator<Item = &'a Source> {
+    // Each history has the time of its own restore.
+    let branch = sources.last().map(|last| &last.record.branch);
+    sources.iter().copied().filter(move |source| Some(&source.record.branch) == branch)
 }
 
 /// The last word of any server of the newest history. One that still waits for its restart must not turn encryption
@@ -233,8 +251,7 @@ fn newest_settings<'a>(sources: &[&'a Source], base: Option<&'a (Bundle, i64)>) 
     let Some(last) = sources.last() else { return base.map(|(bundle, _)| bundle) };
 
     let mut last_of_server: BTreeMap<&str, &Source> = BTreeMap::new();
-    // Each history has the time of its own restore.
-    for source in sources.iter().filter(|source| source.record.branch == last.record.branch) {
+    for source in of_newest_history(sources) {
         last_of_server.insert(&source.server, source);
     }
     let newest =

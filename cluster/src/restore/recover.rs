@@ -17,6 +17,7 @@ use super::{newest_keys, replica};
 use crate::backup::catalogue::{HistoryId, Moment};
 use crate::backup::copies::{Copies, Damage, DamageKind};
 use crate::backup::file::{self, Manifest};
+use crate::backup::keys::KeyRecord;
 use crate::backup::name::FileName;
 use crate::backup::restorable::Listing;
 use crate::data_dir::Scratch;
@@ -203,6 +204,18 @@ impl Recovery<'_> {
         warnings
     }
 
+    /// Whether the secret opens a key record which shows that the cluster began with a restore, and so is no new one.
+    pub async fn was_restored(&self) -> bool {
+        let names = self.copies.names(self.cluster);
+        let Some(name) = names.into_iter().rfind(|name| matches!(name, FileName::Keys(_))) else { return false };
+        for holder in self.copies.holders(name) {
+            if let Ok(payload) = holder.read(name, &self.secret).await {
+                return serde_json::from_slice::<KeyRecord>(&payload).is_ok_and(|record| record.branch.is_some());
+            }
+        }
+        false
+    }
+
     /// Whether the secret opens the cluster's files. A few are tried, since a corrupt header looks like another secret.
     /// `None` if none can be read.
     pub async fn has_right_secret(&self) -> Option<bool> {
@@ -228,10 +241,16 @@ impl Recovery<'_> {
 pub async fn listing(mut copies: Copies, errors: Vec<String>, secret: Option<Secret>) -> Listing {
     let mut listing = Listing { files: BackupList { backups: copies.backups(), errors }, ..Listing::default() };
     for cluster in copies.clusters() {
-        listing.intervals.extend(copies.catalogue(cluster).intervals());
+        let intervals = copies.catalogue(cluster).intervals();
         if let Some(secret) = &secret {
-            listing.histories.extend(newest_keys::histories(&mut copies, cluster, secret).await);
+            let histories = newest_keys::histories(&mut copies, cluster, secret).await;
+            let is_locked = |it: &Damage| it.kind == DamageKind::WrongSecret && it.name.origin().cluster == cluster;
+            if histories.is_empty() && copies.damage().iter().any(is_locked) {
+                listing.locked.extend(intervals.iter().map(|interval| interval.history));
+            }
+            listing.histories.extend(histories);
         }
+        listing.intervals.extend(intervals);
     }
     listing
 }

@@ -36,6 +36,11 @@ pub async fn patch(from: &Path, changes: BTreeMap<Bytes, Option<Bytes>>, directo
 
 /// Starts the only voter in `directory`, applies `changes`, and writes the result to `snapshot`.
 pub async fn export(directory: &Path, changes: BTreeMap<Bytes, Option<Bytes>>, snapshot: &Path) -> Result<()> {
+    with_store(directory, |store| async move { apply_and_write(&store, changes, snapshot).await }).await
+}
+
+/// Runs the only voter in `directory` for the time of `work`.
+async fn with_store<F: Future<Output = Result<()>>>(directory: &Path, work: impl FnOnce(Store) -> F) -> Result<()> {
     let claimed = raft::claimed(&directory.join(RAFT_DIR)).map_err(member::refused)?;
     let (cluster_id, id) = claimed.context("the directory holds no member")?;
     let options = StoreOptions {
@@ -54,12 +59,12 @@ pub async fn export(directory: &Path, changes: BTreeMap<Bytes, Option<Bytes>>, s
     let options = raft::Options::new(id, cluster_id, directory.join(RAFT_DIR), listen, vec![me], identity.peering()?);
     let group = Group::new(NAME);
     let handle = member::start(&store, machine, options, &group).await?;
-    let exported = tokio::select! {
-        exported = apply_and_write(&store, changes, snapshot) => exported,
+    let outcome = tokio::select! {
+        outcome = work(store.clone()) => outcome,
         reason = handle.stop_reason() => Err(anyhow::anyhow!("replay the data: {reason}")),
     };
     handle.stop_at_once().await;
-    exported.and(group.stop(REQUEST_TIMEOUT).await.context("stop the temporary store"))
+    outcome.and(group.stop(REQUEST_TIMEOUT).await.context("stop the temporary store"))
 }
 
 async fn apply_and_write(store: &Store, changes: BTreeMap<Bytes, Option<Bytes>>, snapshot: &Path) -> Result<()> {
@@ -68,8 +73,18 @@ async fn apply_and_write(store: &Store, changes: BTreeMap<Bytes, Option<Bytes>>,
         Some(value) => store.put(PutRequest { key, value, ..PutRequest::default() }).await.map(drop),
         None => store.delete_range(DeleteRangeRequest { key, ..DeleteRangeRequest::default() }).await.map(drop),
     };
+
+    // An alarm refuses writes. It is raised again, because the restored cluster must still warn of corruption.
+    let alarms = if changes.is_empty() { Vec::new() } else { store.alarms() };
+    for alarm in &alarms {
+        store.set_alarm(alarm.member, alarm.kind, false).await.context("disarm an alarm")?;
+    }
     let changes = stream::iter(changes.into_iter().map(Ok));
     changes.try_for_each_concurrent(PARALLEL_WRITES, apply).await.context("apply the changes")?;
+    for alarm in &alarms {
+        store.set_alarm(alarm.member, alarm.kind, true).await.context("raise an alarm again")?;
+    }
+
     let (store, snapshot) = (store.clone(), snapshot.to_owned());
     blocking(move || {
         let mut file = BufWriter::new(File::create(&snapshot)?);
@@ -78,4 +93,40 @@ async fn apply_and_write(store: &Store, changes: BTreeMap<Bytes, Option<Bytes>>,
     })
     .await
     .context("write the replayed data")
+}
+
+#[cfg(test)]
+mod tests {
+    use pintle_proto::etcdserverpb::{AlarmType, RangeRequest};
+
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn data_with_a_corruption_alarm_is_patched_and_keeps_the_alarm() {
+        let home = tempfile::tempdir().expect("tempdir");
+        let path = |name: &str| home.path().join(name);
+        let file = path("snapshot");
+        let (empty, _machine) = Store::open(&path("empty"), StoreOptions::default()).expect("opens");
+        let mut sink = File::create(&file).expect("create");
+        blocking(move || Ok(pintle_store::snapshot::write(&empty, &mut sink)?)).await.expect("an empty snapshot");
+
+        patch(&file, BTreeMap::new(), &path("first"), &file).await.expect("unpacked");
+        let raise = async |store: Store| {
+            store.read_barrier().await?;
+            store.set_alarm(7, AlarmType::Corrupt.into(), true).await?;
+            apply_and_write(&store, BTreeMap::new(), &file).await
+        };
+        with_store(&path("first"), raise).await.expect("raised");
+
+        let changes = BTreeMap::from([(Bytes::from("key"), Some(Bytes::from("value")))]);
+        patch(&file, changes, &path("second"), &file).await.expect("patched");
+
+        patch(&file, BTreeMap::new(), &path("third"), &file).await.expect("unpacked");
+        let check = async |store: Store| {
+            let found = store.range(RangeRequest { key: "key".into(), ..RangeRequest::default() }).await?;
+            assert_eq!((found.count, store.alarms().len()), (1, 1));
+            Ok(())
+        };
+        with_store(&path("third"), check).await.expect("read");
+    }
 }

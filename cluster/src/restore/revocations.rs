@@ -43,8 +43,10 @@ pub async fn carry_over(snapshot: &Path, revoked: &BTreeMap<String, u64>, keys: 
     .await?;
 
     for (key, value) in stored.iter_mut().filter(|(key, _)| is_binding(key)) {
-        if let Some(encrypted) = value {
-            *value = keys.decrypt(key, encrypted).await.ok();
+        if let Some(encrypted) = value
+            && let Ok(plain) = keys.decrypt(key, encrypted).await
+        {
+            *value = Some(plain);
         }
     }
     Ok(plan(&stored, revoked))
@@ -67,17 +69,23 @@ fn plan(stored: &BTreeMap<Bytes, Option<Bytes>>, revoked: &BTreeMap<String, u64>
         }
     }
 
-    for (key, value) in stored {
-        let Some(binding) = value.as_ref().and_then(|value| serde_json::from_slice::<Value>(value).ok()) else {
-            continue;
-        };
-        let name = binding["metadata"]["name"].as_str().unwrap_or_default();
-        let user = binding["subjects"][0]["name"].as_str().unwrap_or_default();
-        if name.starts_with(&format!("{BINDING_NAME}{user}:")) && carried.users.iter().any(|it| it == user) {
+    for (key, value) in stored.iter().filter(|(key, _)| is_binding(key)) {
+        let Some(value) = value else { continue };
+        if carried.users.iter().any(|user| is_binding_of(user, key, value)) {
             carried.changes.insert(key.clone(), None);
         }
     }
     carried
+}
+
+/// A user's name may have a colon, so only the subject tells for sure. A binding that cannot be read here, as without
+/// its KMS plugin, must not outlast the revocation.
+fn is_binding_of(user: &str, key: &[u8], value: &[u8]) -> bool {
+    let name = key.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
+    if !name.starts_with(format!("{BINDING_NAME}{user}:").as_bytes()) {
+        return false;
+    }
+    serde_json::from_slice::<Value>(value).ok().is_none_or(|binding| binding["subjects"][0]["name"] == user)
 }
 
 fn revocation_key(user: &str) -> Bytes {
@@ -102,6 +110,8 @@ mod tests {
             binding("pintle:user:ann:b:view", "ann:b"),
             binding("pintle:user:bob:view", "bob"),
             binding("auditors", "ann"),
+            (binding("pintle:user:ann:edit", "ann").0, Some("k8s:enc:kms:v2:".into())),
+            (binding("pintle:user:bob:edit", "bob").0, Some("k8s:enc:kms:v2:".into())),
         ]);
         let revoked = BTreeMap::from([("ann".to_owned(), 150), ("bob".to_owned(), 200), ("eve".to_owned(), 50)]);
 
@@ -109,6 +119,7 @@ mod tests {
             (revocation_key("ann"), Some("150".into())),
             (revocation_key("eve"), Some("50".into())),
             (binding("pintle:user:ann:view", "ann").0, None),
+            (binding("pintle:user:ann:edit", "ann").0, None),
         ]);
         assert_eq!(plan(&stored, &revoked), CarriedOver { users: vec!["ann".into(), "eve".into()], changes: want });
     }

@@ -19,6 +19,7 @@ use crate::view::{Branch, ROTATION, Rotation, SERVERS, ServerRecord, View};
 
 const PUBLISHED_CA: &[u8] = b"/registry/configmaps/kube-system/kube-root-ca.crt";
 const API_ENDPOINTS: &[u8] = b"/registry/services/endpoints/default/kubernetes";
+const JOIN_TOKENS: &[u8] = b"/registry/secrets/kube-system/bootstrap-token-";
 /// The prefix of an object that is encrypted at rest.
 const ENCRYPTED: &[u8] = b"k8s:enc:";
 /// The magic prefix of kube-apiserver's protobuf encoding.
@@ -44,6 +45,8 @@ pub struct Contents {
     /// `None` if it is encrypted.
     pub ca_certificate: Option<String>,
     pub encrypted_objects: usize,
+    /// The keys of the Secrets of join tokens.
+    pub join_tokens: BTreeSet<Bytes>,
 }
 
 /// Collects [`Contents`] from the changes in a snapshot, which come oldest first.
@@ -56,6 +59,7 @@ struct Scan {
     history: u64,
     api_endpoints: BTreeSet<SocketAddr>,
     encrypted: BTreeSet<Bytes>,
+    join_tokens: BTreeSet<Bytes>,
 }
 
 pub(super) fn rotation_key() -> Bytes {
@@ -87,6 +91,12 @@ impl Scan {
             self.encrypted.insert(Bytes::copy_from_slice(key));
         } else {
             self.encrypted.remove(key);
+        }
+
+        if key.starts_with(JOIN_TOKENS) && value.is_some() {
+            self.join_tokens.insert(Bytes::copy_from_slice(key));
+        } else {
+            self.join_tokens.remove(key);
         }
 
         if let Some(name) = key.strip_prefix(shared::PREFIX.as_bytes()) {
@@ -131,6 +141,7 @@ impl Scan {
             api_endpoints: self.api_endpoints,
             ca_certificate: config_map.and_then(|it| it["data"]["ca.crt"].as_str().map(str::to_owned)),
             encrypted_objects: self.encrypted.len(),
+            join_tokens: self.join_tokens,
         }
     }
 }

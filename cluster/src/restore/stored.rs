@@ -12,7 +12,7 @@ use super::recover::{Recovery, Wanted};
 use super::replay;
 use crate::backup::catalogue::{HistoryId, Moment};
 use crate::blocking::blocking;
-use crate::data_dir::Scratch;
+use crate::data_dir::{RESTORE_SCRATCH, Scratch};
 use crate::parts::Parts;
 use crate::verify::keys::Keys;
 
@@ -29,7 +29,7 @@ pub(crate) struct Stored {
 ///
 /// Unpacks a whole backup into one directory, so the caller runs one restore at a time.
 pub(crate) async fn namespace_at(parts: &Parts, namespace: &str, time: Timestamp) -> Result<Stored> {
-    let scratch = Scratch::new(parts.settings.data_dir.join("restore"))?;
+    let scratch = Scratch::new(parts.settings.data_dir.join(RESTORE_SCRATCH))?;
     let moment = moment(parts, time);
     let mut problems = Vec::new();
     match flush(parts, time).await {
@@ -38,7 +38,13 @@ pub(crate) async fn namespace_at(parts: &Parts, namespace: &str, time: Timestamp
         // Another server may have recorded the moment, which the catalogue will tell.
         Err(error) => problems.push(format!("{error:#}")),
     }
-    let (mut recovery, unlisted) = open(parts, &scratch).await?;
+    let (mut recovery, mut unlisted) = open(parts, &scratch).await?;
+
+    // If this server was down or behind at a recent moment, only an open segment of another has it.
+    if matches!(moment, Moment::At(_)) && recovery.plan(moment, None).is_err() {
+        parts.backups.flush_peers(time).await;
+        (recovery, unlisted) = open(parts, &scratch).await?;
+    }
     problems.extend(unlisted);
 
     // Old servers that a restore could not reach may have gone on writing to the bucket.
@@ -87,7 +93,7 @@ pub(crate) async fn writes_after(
     time: Timestamp,
 ) -> Result<Vec<(Bytes, Bytes)>> {
     let Moment::At(time) = moment(parts, time) else { return Ok(Vec::new()) };
-    let scratch = Scratch::new(parts.settings.data_dir.join("restore"))?;
+    let scratch = Scratch::new(parts.settings.data_dir.join(RESTORE_SCRATCH))?;
     flush(parts, Timestamp::MAX).await?;
     let (mut recovery, _) = open(parts, &scratch).await?;
 

@@ -58,6 +58,10 @@ impl KnownCas {
         self.certificates.push(pem.to_owned());
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.certificates.is_empty()
+    }
+
     /// Whether the server has one of these CAs, a former one, or a successor. Its chain includes its own CAs, and the
     /// cross certificates that their predecessors have signed.
     pub fn recognize(&self, server: &ServerChain) -> bool {

@@ -6,7 +6,7 @@ use pintle_cluster::backup::catalogue::{HistoryId, Interval};
 use pintle_cluster::backup::copies::{Copies, Location};
 use pintle_cluster::backup::restorable::Listing;
 use pintle_cluster::restore::recover;
-use pintle_cluster::view::{Branch, History};
+use pintle_cluster::view::Branch;
 use pintle_common::admin_api::BackupEntry;
 use pintle_common::exit::{self, Exit};
 use pintle_common::output::Format;
@@ -42,7 +42,7 @@ pub(super) fn print(listing: &Listing, output: Format) -> Result<()> {
         let spans: Vec<&Interval> = listing.intervals.iter().filter(|it| it.from < it.to).collect();
         if !spans.is_empty() {
             println!();
-            let rows = spans.into_iter().map(|interval| interval_row(interval, &listing.histories));
+            let rows = spans.into_iter().map(|interval| interval_row(interval, listing));
             admin::print_table(["RESTORABLE FROM", "TO", "HISTORY", "NOTE"], rows);
         }
     })?;
@@ -58,9 +58,12 @@ fn backup_row(backup: &BackupEntry) -> [String; 4] {
     [backup.name.clone(), age, megabytes(backup.bytes), backup.targets.join(" ")]
 }
 
-fn interval_row(interval: &Interval, histories: &[History]) -> [String; 4] {
-    let history = histories.iter().find(|history| history.id == interval.history.0);
+fn interval_row(interval: &Interval, listing: &Listing) -> [String; 4] {
+    let history = listing.histories.iter().find(|history| history.id == interval.history.0);
     let mut notes = Vec::from_iter(history.and_then(|history| history.branch.as_ref()).map(describe));
+    if listing.locked.contains(&interval.history) {
+        notes.push("needs another backup secret".to_owned());
+    }
     if interval.is_estimated {
         notes.push("recorded by an earlier release".to_owned());
     }

@@ -198,6 +198,13 @@ impl SourceArgs {
 
         // Not this machine's own secret: after a reinstallation, that is the one of the new, empty cluster.
         if self.given_secret()?.is_none() {
+            for cluster in &clusters {
+                recovery.cluster = *cluster;
+                // As after --new-keys.
+                if recovery.was_restored().await {
+                    return Ok(());
+                }
+            }
             let advice = "name a file, or select one with --secret-file if you have saved its secret";
             return Err(several_clusters(&recovery.copies, &clusters, advice));
         }

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, anyhow};
 use jiff::Timestamp;
 use pintle_backup::Target;
 use pintle_backup::name::Origin;
@@ -46,6 +46,8 @@ struct State {
     earlier_keys: Option<Authority>,
     /// The id in the names of the cluster's backups, if the source names it.
     cluster: Option<u32>,
+    /// Whether the operator has asked for the last recorded change.
+    is_latest: bool,
 }
 
 pub(super) async fn run(args: &RestoreArgs) -> Result<()> {
@@ -108,6 +110,8 @@ impl Restore<'_> {
         let secret = reading.secret(&self.destination.pki_dir())?;
         let request = Request { source, file, other_targets, to: self.args.to, secret };
         let (mut recovery, wanted) = reading.open(request, self.scratch, self.progress).await?;
+        let is_latest = matches!(wanted, Wanted::Moment(Moment::Latest));
+        recovery.checks_revocations = !is_latest;
         let recovered = recovery.recover(&wanted).await?;
         source::print_warnings(&recovery, &recovered, self.progress);
 
@@ -130,7 +134,7 @@ impl Restore<'_> {
             time: Some(point.time),
             ..Loaded::default()
         };
-        Ok(State { loaded, newest: keys, earlier_keys: Some(earlier.keys), cluster: Some(manifest.cluster) })
+        Ok(State { loaded, newest: keys, earlier_keys: Some(earlier.keys), cluster: Some(manifest.cluster), is_latest })
     }
 
     /// A server that was down has not recorded what the others did meanwhile, and cannot tell.
@@ -138,7 +142,9 @@ impl Restore<'_> {
         let files = recovery.copies.names(recovery.cluster);
         let has_files = |name: &str| {
             let origin = Origin::new(recovery.cluster, name);
-            files.iter().any(|file| file.origin().is_same_server(&origin))
+            let is_its_own =
+                |other: &Origin| other.is_same_server(&origin) && other.history == recovered.manifest.history;
+            files.iter().any(|file| is_its_own(file.origin()))
         };
         let members = recovered.keys.bundles.last().into_iter().flat_map(|bundle| &bundle.members);
         let unread: Vec<&str> =
@@ -184,9 +190,11 @@ impl Restore<'_> {
             let mut copies = Copies::default();
             let errors = copies.add(targets.into_iter().map(Location::Target).collect()).await;
             let mut recovery = Recovery::new(copies, cluster, secret, &scratch);
-            (errors, recovery.newest_keys().await)
+            recovery.history = self.args.reading.history;
+            let latest = recovery.copies.catalogue(cluster).plan(Moment::Latest, recovery.history).ok();
+            (errors, latest, recovery.newest_keys().await)
         };
-        let (errors, (own, warning)) = self.progress.during(&step, read).await;
+        let (errors, latest, (own, warning)) = self.progress.during(&step, read).await;
         self.progress.clear();
 
         for error in errors {
@@ -194,6 +202,12 @@ impl Restore<'_> {
         }
         if let Some(warning) = warning {
             self.progress.note(&format!("warning: {warning}"));
+        }
+        if let Some(latest) = latest.filter(|latest| state.is_latest && Some(latest.revision) > state.loaded.revision) {
+            self.progress.note(&format!(
+                "warning: this machine's own backups go on until {:.0}; to include those changes, name them as the source",
+                latest.time
+            ));
         }
         state.newest.include(own);
 
@@ -232,17 +246,21 @@ impl Restore<'_> {
     async fn load_survivor(&self, directory: &Path) -> Result<Loaded> {
         self.refuse_time("a data directory")?;
         let is_own = directory.canonicalize()? == self.destination.data_dir.canonicalize()?;
-        let _lock = (!is_own).then(|| member::claim(directory)).transpose()?;
+        let lock = (!is_own).then(|| member::claim(directory)).transpose()?;
         let (step, snapshot) = (self.progress.begin("data directory"), self.scratch.join("snapshot"));
         let replay = async {
             let (from, replica) = (directory.to_owned(), self.scratch.join("replica"));
             let to = replica.clone();
             let claimed = blocking(move || {
                 [STATE_DIR, RAFT_DIR].iter().try_for_each(|name| copy_tree(&from.join(name), &to.join(name)))?;
+                // The source's server may start again, as it should after the copy for a rehearsal.
+                drop(lock);
                 raft::offline::force_alone(&to.join(RAFT_DIR))?;
                 raft::claimed(&to.join(RAFT_DIR)).map_err(member::refused)
             });
-            let claimed = claimed.await?;
+            // The copy is gone when the operator reads the error.
+            let name_source = |text: String| text.replace(&*replica.to_string_lossy(), &directory.to_string_lossy());
+            let claimed = claimed.await.map_err(|error| anyhow!(name_source(format!("{error:#}"))))?;
             replica::export(&replica, Default::default(), &snapshot).await?;
             anyhow::Ok(claimed.map(|(cluster_id, _)| cluster_id))
         };

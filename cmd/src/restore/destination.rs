@@ -12,12 +12,12 @@ use anyhow::{Context, Result};
 use jiff::Timestamp;
 use nix::fcntl::Flock;
 use pintle_backup::Target;
-use pintle_base::clock;
+use pintle_base::{clock, rng};
 use pintle_cluster::backup::listing;
 use pintle_cluster::blocking::blocking;
 use pintle_cluster::bundle::Bundle;
 use pintle_cluster::data_dir::{self, Scratch, Stamp};
-use pintle_cluster::membership::record;
+use pintle_cluster::membership::{self, record};
 use pintle_cluster::restore::branch::{self, Changes};
 use pintle_cluster::restore::snapshot::Contents;
 use pintle_cluster::restore::takeover::OldCluster;
@@ -121,7 +121,7 @@ impl<'a> Destination<'a> {
         }
 
         data_dir::undo_incomplete_restore(&data_dir)?;
-        let scratch = Scratch::new(data_dir.join(rehearsal::SCRATCH))?;
+        let scratch = Scratch::new(data_dir.join(data_dir::RESTORE_SCRATCH))?;
         Ok(Self { machine, config_file, intent, own_cluster, existing, data_dir, scratch, progress, _lock })
     }
 
@@ -264,7 +264,7 @@ impl<'a> Destination<'a> {
         };
         let Some(bundle) = bundle else { return self.set_up_from_own_files(contents) };
 
-        let config = self.existing.clone().map_or_else(|| self.machine.config(&bundle), Ok)?;
+        let config = self.existing.clone().map_or_else(|| self.new_config(&bundle), Ok)?;
         if !self.has_new_keys() {
             bundle.check_keys(&config.pki_dir)?;
         }
@@ -274,6 +274,15 @@ impl<'a> Destination<'a> {
             return Err(exit::with(Exit::Conflict, text.to_owned()));
         }
         Ok(Setup { config, keys: bundle.keys.clone(), bundle: Some(bundle) })
+    }
+
+    /// With a new member id, or an old server with that id would take itself for a member of the restored cluster.
+    fn new_config(&self, bundle: &Bundle) -> Result<ServerConfig> {
+        let mut config = self.machine.config(bundle)?;
+        for member in &mut config.members {
+            member.id = membership::plan::member_id(rng::below(u64::MAX));
+        }
+        Ok(config)
     }
 
     fn set_up_from_own_files(&self, contents: &Contents) -> Result<Setup> {
@@ -384,7 +393,6 @@ impl<'a> Destination<'a> {
         if self.has_new_keys() {
             branch::forget_keys(contents, &mut changes);
         }
-        let only_records_branch = changes.is_empty();
         if let Some(branch) = branch {
             branch::record(branch, &mut changes)?;
         }
@@ -394,16 +402,10 @@ impl<'a> Destination<'a> {
 
         let directory = Scratch::new(self.scratch.join("branch-replica"))?;
         let patched = self.scratch.join("branch-snapshot");
-        match replica::patch(&snapshot, changes, &directory.join("data"), &patched).await {
-            Ok(()) => Ok(patched),
-            // Data with a corruption alarm accepts no writes, and may still be all that is left.
-            Err(error) if only_records_branch => {
-                self.progress.clear();
-                self.progress.note(&format!("warning: `pintle status` will not show this restore: {error:#}"));
-                Ok(snapshot)
-            }
-            Err(error) => Err(error.context("change the restored data")),
-        }
+        replica::patch(&snapshot, changes, &directory.join("data"), &patched)
+            .await
+            .context("change the restored data")?;
+        Ok(patched)
     }
 
     fn write_rehearsal_config(&self, config: &ServerConfig) -> Result<()> {

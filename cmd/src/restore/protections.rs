@@ -36,11 +36,21 @@ impl Protections<'_> {
     pub(super) async fn apply(self, loaded: &mut Loaded) -> Result<()> {
         // Without any keys, the destination refuses the restore and says what to do.
         let Some(effective) = self.effective_bundle()? else { return Ok(()) };
+        // A source without keys of its own may be restored beside a `pki-dir` from before a rotation.
+        if loaded.bundle.is_none() && self.has_outdated_keys(&effective) {
+            loaded.bundle = self.newest.bundles.last().cloned();
+        }
+
         let step = self.progress.begin("objects");
         let summary = self.progress.during(&step, self.reconcile(&effective, loaded)).await?;
         self.progress.done(step, &summary.text);
         summary.notes.iter().for_each(|note| self.progress.note(note));
         Ok(())
+    }
+
+    fn has_outdated_keys(&self, effective: &Bundle) -> bool {
+        let Some(config) = self.kept_config else { return false };
+        !Authority::load(&config.pki_dir).is_ok_and(|own| own.keyring.serial >= effective.keys.keyring.serial)
     }
 
     async fn reconcile(&self, effective: &Bundle, loaded: &mut Loaded) -> Result<Summary> {
@@ -61,6 +71,12 @@ impl Protections<'_> {
                         .to_owned(),
                 );
             }
+        }
+
+        // The moment may be of a history that was abandoned together with its later keys.
+        if self.newest.bundles.iter().any(|bundle| bundle.keys.keyring.serial > serial) {
+            let latest = self.newest.rotation.as_ref();
+            loaded.changes.extend(rotation::set_back(&loaded.snapshot, serial, latest).await?);
         }
 
         let keys = Keys::new(effective, &self.newest.bundles).await?;
@@ -93,7 +109,15 @@ impl Protections<'_> {
         let Some(config) = self.kept_config else { return Ok(recorded.cloned()) };
 
         // The newer of the two is installed. On a tie, the machine's stay.
-        let own_keys = Authority::load(&config.pki_dir).ok();
+        let own_keys = Authority::load(&config.pki_dir);
+        if let Err(error) = &own_keys
+            && recorded.is_some()
+            && config.pki_dir.join("ca.crt").exists()
+        {
+            self.progress.note(&format!(
+                "warning: this server's keys cannot be read, so a rotation that the backups lack is undone: {error:#}"
+            ));
+        }
         let candidates = recorded.map(|bundle| bundle.keys.clone()).into_iter().chain(own_keys);
         let Some(keys) = candidates.max_by_key(|keys| keys.keyring.serial) else { return Ok(None) };
 

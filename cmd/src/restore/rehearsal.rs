@@ -8,6 +8,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use pintle_cluster::bundle::{Bundle, ENCRYPTION, FILES_DIR};
+use pintle_cluster::data_dir::RESTORE_SCRATCH;
 use pintle_cluster::restore::snapshot::Contents;
 use pintle_common::exit::{self, Exit};
 use pintle_common::pki::Authority;
@@ -17,9 +18,6 @@ use crate::install::AGENT_CONFIG;
 use crate::join::NewServerArgs;
 use crate::server::{self, ServerConfig};
 use crate::{bundle, member};
-
-/// The subdirectory of the data directory for a restore's temporary files.
-pub(super) const SCRATCH: &str = "restore";
 
 /// The distance between the ports of the cluster and those that a rehearsal tries instead.
 const PORT_STEP: u16 = 1000;
@@ -47,7 +45,7 @@ pub(super) fn check_vacant(machine: &NewServerArgs, existing: Option<&ServerConf
     for entry in entries {
         let entry = entry.with_context(|| format!("list {}", data_dir.display()))?;
         // A failed attempt leaves the first two, and a mount point has the last.
-        if ![member::LOCK, SCRATCH, "lost+found"].iter().any(|name| entry.file_name() == *name) {
+        if ![member::LOCK, RESTORE_SCRATCH, "lost+found"].iter().any(|name| entry.file_name() == *name) {
             return Err(occupied(&entry.path()));
         }
     }

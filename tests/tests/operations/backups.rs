@@ -213,6 +213,65 @@ fn restore_keeps_revocations_and_encryption() {
 }
 
 #[test]
+fn old_disk_image_gets_the_keys_with_which_its_secrets_are_stored_again() {
+    let servers = Servers::found("a", "backup: {directory: HOME/outside}");
+    servers.kubectl('a', "create secret generic db --from-literal password=hunter2").ok();
+    servers.stop("a");
+    servers.shell("cp -a a image").ok();
+    servers.start("a");
+    servers.until("encryption is on", || servers.at('a', "rotate encryption-key").code == 0);
+    servers.stop("a");
+
+    servers.shell("rm -r a; mv image a").ok();
+    servers.run("restore a/data --directory a").ok();
+    servers.start("a");
+    contains(&servers.kubectl('a', "get secret db -o yaml").ok(), "aHVudGVyMg==");
+}
+
+#[test]
+fn keys_of_an_abandoned_history_do_not_return() {
+    let servers = Servers::found("a", "backup: {directory: HOME/outside}");
+    servers.write("secret", &servers.at('a', "backup secret").ok());
+    servers.at('a', "backup save early.backup").ok();
+    servers.at('a', "rotate ca").ok();
+    servers.create('a', "abandoned");
+    let abandoned = now();
+    servers.stop("a");
+
+    // The new machine does not see the later files until it runs.
+    servers.shell("rm -r a; mv outside away").ok();
+    let machine = format!("--name a --address {} --directory a --data-dir a/data", servers.address('a'));
+    servers.run(&format!("restore early.backup --secret-file secret {machine}")).ok();
+    servers.shell("rm -rf outside; mv away outside").ok();
+    servers.start("a");
+    servers.write("ann", &servers.at('a', "user add ann --role view").ok());
+    servers.at('a', "backup save").ok();
+
+    for moment in ["latest", &abandoned] {
+        servers.stop("a");
+        servers.run(&format!("restore --to {moment} --directory a")).ok();
+        servers.start("a");
+        servers.kubectl_as("ann", "auth whoami").ok();
+    }
+    assert_eq!(servers.config_maps('a'), "abandoned");
+    servers.at('a', "rotate service-account-key").ok();
+}
+
+#[test]
+fn revocation_survives_the_deletion_of_its_key_record() {
+    let servers = Servers::found("a", "");
+    servers.write("ann", &servers.at('a', "user add ann --role view").ok());
+    servers.until("a restore is possible", || !intervals(&servers, 'a').is_empty());
+    let moment = now();
+    servers.shell("find a/data/backups -name '*.keys' > earlier; test -s earlier").ok();
+    servers.at('a', "user revoke ann").ok();
+    servers.stop("a");
+
+    servers.shell("find a/data/backups -name '*.keys' | grep -vxFf earlier | xargs rm").ok();
+    contains(&servers.run(&format!("restore --to {moment} --directory a")).stderr, "stay revoked: ann");
+}
+
+#[test]
 fn revocation_survives_a_crash_and_a_missing_file() {
     let servers = Servers::found("a", "security: {encryption-provider-config: HOME/encryption.yaml}");
     servers.write("ann", &servers.at('a', "user add ann --role view").ok());

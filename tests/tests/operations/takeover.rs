@@ -85,6 +85,22 @@ fn takeover_finds_the_servers_that_joined_later() {
 }
 
 #[test]
+fn backups_may_lie_in_the_data_directory() {
+    let servers = Servers::found("a", "");
+    save_secret(&servers);
+    servers.create('a', "kept");
+    until_recorded(&servers, 'a');
+    servers.stop("a");
+    servers.shell("mkdir -p d/data; cp -a a/data/backups d/data/restore").ok();
+
+    let before = checksums(&servers, "d/data/restore");
+    servers.run(&format!("restore d/data/restore {}", new_machine(&servers, 'd'))).ok();
+    assert_eq!(checksums(&servers, "d/data/restore"), before);
+    servers.start("d");
+    assert_eq!(servers.config_maps('d'), "kept");
+}
+
+#[test]
 fn unreachable_server_that_writes_backups_is_not_gone() {
     if !nix::unistd::geteuid().is_root() {
         return skip("a network namespace needs root");
@@ -274,6 +290,11 @@ fn data_directory_is_restored_under_new_keys() {
     assert_eq!(servers.config_maps('a'), "kept");
     contains(&servers.kubectl_as("old-admin", "get namespaces").fails(), "certificate");
     rejoin_node(&servers);
+    contains(&servers.at('a', "backup list").ok(), "needs another backup secret");
+    until_recorded(&servers, 'a');
+    servers.stop("a");
+    servers.run("restore --to latest --directory a").ok();
+    servers.start("a");
     servers.join('b', 'a');
 
     // Only a disk is left.

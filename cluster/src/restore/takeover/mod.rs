@@ -152,6 +152,8 @@ impl OldCluster {
         let outcome =
             match server_probe::probe(&contact.address, connect_timeout, limits::TAKEOVER_HANDSHAKE_TIMEOUT).await {
                 Found::Server(server) if self.cas.recognize(&server) => Outcome::Running(server.name),
+                // With all keys lost, nothing shows that it belongs to another cluster.
+                Found::Server(server) if self.cas.is_empty() => Outcome::Running(server.name),
                 Found::Server(_) | Found::OtherProgram | Found::Refused => Outcome::Absent,
                 Found::Silent => Outcome::Stuck,
                 Found::Unreachable => Outcome::Unreachable,
