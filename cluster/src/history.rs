@@ -18,7 +18,9 @@ use pintle_raft as raft;
 use serde::{Deserialize, Serialize};
 
 use crate::limits;
+use crate::member::Permanent;
 use crate::membership::record;
+use crate::parts::Parts;
 use crate::settings::Settings;
 use crate::shared::Shared;
 use crate::view::View;
@@ -117,6 +119,35 @@ pub(crate) async fn probe(https: &Https, address: &str, timeout: Duration) -> Pr
     }
 }
 
+/// Whether the member `name` is a server of another history. It is probed only if it has refused this server's Raft.
+pub async fn is_foreign(parts: &Parts, name: &str) -> bool {
+    let Some(peer) = parts.raft.members().into_iter().map(|member| member.peer).find(|peer| peer.name == name) else {
+        return false;
+    };
+    let problems = parts.raft.peer_problems();
+    let refusal = problems.iter().find(|(id, problem)| *id == peer.id && problem.contains(RAFT_REFUSAL));
+    let (Some((_, refusal)), Ok(https)) = (refusal, parts.identity.https()) else { return false };
+
+    let probed = probe(&https, &peer.client_addr, limits::HEALTH_REPORT_TIMEOUT).await;
+    let own = own(&parts.shared.view(), &parts.raft);
+    matches!(probed.standing(own.as_ref(), Some(refusal)), Standing::Foreign(_))
+}
+
+/// Gives the error with which Raft has ended a server the next step of a server, if another history is the cause.
+/// Raft's own advice is for a standalone store.
+pub fn advise(mut error: anyhow::Error) -> anyhow::Error {
+    if let Some(permanent) = error.downcast_mut::<Permanent>()
+        && permanent.message.contains(RAFT_REFUSAL)
+    {
+        let cause = permanent.message.split(';').next().unwrap_or_default();
+        permanent.message = format!(
+            "{cause}; if theirs is the right one, join it with `pintle install --join ADDRESS --token TOKEN`, with a \
+             token from `pintle token create --server` there"
+        );
+    }
+    error
+}
+
 /// Asks `servers`, each a name and a client address, and describes those whose history is not that of the server
 /// `reference`. If that one does not respond, the first that does takes its place.
 pub async fn foreign(https: &Https, servers: &[(String, String)], reference: &str) -> BTreeMap<String, String> {
@@ -158,5 +189,17 @@ mod tests {
         assert_eq!(standing(Probe::Failed, None), Standing::Unknown);
         assert!(is_foreign(standing(reported(Some(restored)), None), "a later restore"));
         assert!(is_foreign(standing(Probe::Unsupported, refusal), "another history"));
+    }
+
+    #[test]
+    fn server_that_a_restore_has_left_behind_is_told_to_join() {
+        let advice = |message: &str| {
+            let exit = pintle_common::exit::Exit::Failure;
+            advise(Permanent { exit, message: message.to_owned() }.into()).to_string()
+        };
+        let text = advice("others belong to another history; move the directory");
+        assert!(text.starts_with("others belong to another history; ") && text.contains("--join"), "{text}");
+        assert!(!text.contains("move the directory"), "{text}");
+        assert_eq!(advice("it was removed; uninstall it"), "it was removed; uninstall it");
     }
 }

@@ -130,7 +130,7 @@ impl Identity {
     }
 
     /// A client for the other servers, with the current certificate.
-    pub(crate) fn https(&self) -> Result<Https> {
+    pub fn https(&self) -> Result<Https> {
         let (authority, leaf) = self.credentials();
         Https::new(&authority, &leaf)
     }

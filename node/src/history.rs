@@ -60,7 +60,9 @@ impl History {
             return Relation::Unrelated;
         }
 
-        if self.revision > known.revision { Relation::Successor } else { Relation::Predecessor }
+        // A recorded parent is proof. Revisions may be hours ahead of the clock after restores by a release.
+        let is_later = is_child || (!is_parent && self.revision > known.revision);
+        if is_later { Relation::Successor } else { Relation::Predecessor }
     }
 
     /// Says what a server of this history is, to someone of the history `known`.
@@ -157,5 +159,12 @@ mod tests {
         check(restored(2, &FOUNDED), rehearsal, Relation::Unrelated);
         check(History { is_rehearsal: true, ..restored(2, &FOUNDED) }, rehearsal, Relation::Successor);
         check(restored(2, &rehearsal), rehearsal, Relation::Successor);
+    }
+
+    #[test]
+    fn child_follows_a_parent_whose_revisions_ran_ahead() {
+        let parent = History { revision: i64::MAX / 2, ..FOUNDED };
+        check(restored(1, &parent), parent, Relation::Successor);
+        check(parent, restored(1, &parent), Relation::Predecessor);
     }
 }

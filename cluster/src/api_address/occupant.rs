@@ -58,10 +58,13 @@ impl Guard {
         self.report();
     }
 
-    async fn probe(&mut self) -> Occupant {
+    async fn identify(&self) -> Found {
         let address = self.address.to_string();
-        let found = server_probe::probe(&address, limits::ADDRESS_CONNECT_TIMEOUT, limits::ADDRESS_QUERY_TIMEOUT).await;
-        let server = match found {
+        server_probe::probe(&address, limits::ADDRESS_CONNECT_TIMEOUT, limits::ADDRESS_QUERY_TIMEOUT).await
+    }
+
+    async fn probe(&mut self) -> Occupant {
+        let server = match self.identify().await {
             Found::Server(server) => server,
             Found::Silent => return Occupant::Unknown,
             Found::OtherProgram | Found::Refused | Found::Unreachable => return Occupant::NoServer,
@@ -80,6 +83,10 @@ impl Guard {
         match self.request_history().await {
             Some((200, body)) => {
                 let Ok(history) = serde_json::from_slice::<History>(&body) else { return Occupant::Unknown };
+                // If two servers compete for the address, the other may have sent this response.
+                if self.identify().await != Found::Server(server.clone()) {
+                    return Occupant::Unknown;
+                }
                 let occupant = plan::occupant_by_history(&server.name, history.id, self.raft.history_id());
                 self.known = Some((server, occupant.clone()));
                 occupant

@@ -1,6 +1,6 @@
 //! Connects the dashboard (`pintle-dashboard`) to the API server, the store and Raft, none of which it may import.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use pintle_base::clock;
 use pintle_base::error::Chain;
 use pintle_base::task::Group;
 use pintle_client::{Key, Reflectors};
+use pintle_cluster::history;
 use pintle_cluster::identity::Identity;
 use pintle_dashboard::{API, Dashboard, Member, MemberState, Members, PAGE, Term, files};
 use pintle_diagnose::{Refusal, Source};
@@ -192,6 +193,24 @@ impl Servers {
         }
     }
 
+    /// A server of another history may respond at a member's address. That member is unreachable.
+    async fn query_members(&self, status: &raft::Status) -> Vec<Member> {
+        let peers = status.peers.iter().map(|member| &member.peer);
+        let addresses: Vec<_> = peers.map(|peer| (peer.name.clone(), peer.client_addr.clone())).collect();
+        let own_name = self.name_of(Some(status.id)).unwrap_or_default();
+        let find_foreign = async {
+            let Ok(https) = self.identity.https() else { return BTreeMap::new() };
+            history::foreign(&https, &addresses, &own_name).await
+        };
+
+        let queries = join_all(status.peers.iter().map(|peer| self.query_member(peer)));
+        let (mut members, foreign) = tokio::join!(queries, find_foreign);
+        for member in members.iter_mut().filter(|member| foreign.contains_key(&member.name)) {
+            member.state = None;
+        }
+        members
+    }
+
     async fn query_member(&self, status: &raft::PeerStatus) -> Member {
         let peer = &status.peer;
         let state = self.identity.member_status(&peer.client_addr).await.map(|status_response| MemberState {
@@ -212,7 +231,7 @@ impl pintle_dashboard::Servers for Servers {
             let members = match &*cached {
                 Some((at, members)) if at.elapsed() < MEMBERS_AGE => members.clone(),
                 _ => {
-                    let members = join_all(status.peers.iter().map(|peer| self.query_member(peer))).await;
+                    let members = self.query_members(&status).await;
                     cached.insert((clock::now(), members)).1.clone()
                 }
             };

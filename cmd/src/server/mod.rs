@@ -244,14 +244,14 @@ async fn run_member(
         vec![front]
     ));
     let served = tokio::select! {
-        ended = &mut end => return ended,
+        ended = &mut end => return ended.map_err(pintle_cluster::history::advise),
         () = server.stopping() => Ok(()),
         served = serve => served,
     };
     if served.is_err() {
         server.token().cancel();
     }
-    served.and(end.await)
+    served.and(end.await.map_err(pintle_cluster::history::advise))
 }
 
 /// Starts everything that runs on top of the API server.

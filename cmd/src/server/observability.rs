@@ -21,6 +21,7 @@ use pintle_apiserver::types::{MASTERS, Request, Response};
 use pintle_apiserver::webhook::Receiver;
 use pintle_apiserver::{ApiServer, UserInfo, memory};
 use pintle_base::clock;
+use pintle_cluster::history;
 use pintle_cluster::parts::Parts;
 use pintle_cluster::verify::monitor::Monitor;
 use pintle_collector::{APPLICATION_SERIES, Features, Sink};
@@ -248,7 +249,12 @@ impl pintle_collector::Server for Server {
         match target {
             Target::Node(name) => Box::pin(self.collector.of_node(name, path, most)),
             Target::Server(name) if self.witnesses().contains(name) => Box::pin(self.probe_witness(name)),
-            Target::Server(name) => Box::pin(self.collector.of_server(name, path, most)),
+            Target::Server(name) => Box::pin(async move {
+                if history::is_foreign(&self.parts, name).await {
+                    return Err(Status::service_unavailable(format!("server {name} belongs to another history")));
+                }
+                self.collector.of_server(name, path, most).await
+            }),
         }
     }
 
@@ -270,9 +276,10 @@ impl pintle_collector::Server for Server {
     fn takes_part<'a>(&'a self, server: &'a str) -> BoxFuture<'a, bool> {
         let peer = self.parts.raft.members().into_iter().find(|member| member.peer.name == server);
         let address = peer.map(|member| member.peer.client_addr).unwrap_or_default();
-        Box::pin(
-            async move { self.parts.identity.member_status(&address).await.is_some_and(|status| status.leader != 0) },
-        )
+        Box::pin(async move {
+            let has_leader = self.parts.identity.member_status(&address).await.is_some_and(|status| status.leader != 0);
+            has_leader && !history::is_foreign(&self.parts, server).await
+        })
     }
 
     fn features(&self) -> Features {
