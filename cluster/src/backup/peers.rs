@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use jiff::Timestamp;
 use pintle_base::clock;
 use pintle_common::https::Https;
@@ -44,7 +45,7 @@ impl Peer {
 
     pub(super) async fn flush(&self, time: Timestamp) -> io::Result<()> {
         let path = format!("{FLUSH_PATH}/{}", time.as_millisecond());
-        body_of(self.https.post_at(&self.address, &path), limits::BACKUP_FLUSH_TIMEOUT).await.map(drop)
+        body_of(Box::pin(self.https.post_at(&self.address, &path)), limits::BACKUP_FLUSH_TIMEOUT).await.map(drop)
     }
 
     pub(super) async fn read(&self, name: &str) -> io::Result<Bytes> {
@@ -75,11 +76,12 @@ impl Peer {
     }
 
     async fn get(&self, path: &str, timeout: Duration) -> io::Result<Bytes> {
-        body_of(self.https.get_at(&self.address, path), timeout).await
+        body_of(Box::pin(self.https.get_at(&self.address, path)), timeout).await
     }
 }
 
-async fn body_of(request: impl Future<Output = anyhow::Result<(u16, Bytes)>>, timeout: Duration) -> io::Result<Bytes> {
+/// Boxed, because a request's future is large, and would be part of every future of a restore.
+async fn body_of(request: BoxFuture<'_, anyhow::Result<(u16, Bytes)>>, timeout: Duration) -> io::Result<Bytes> {
     match clock::timeout(timeout, request).await {
         Ok(Ok((200, body))) => Ok(body),
         Ok(Ok((404, _))) => Err(ErrorKind::NotFound.into()),

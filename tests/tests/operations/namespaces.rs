@@ -262,7 +262,10 @@ const REMEMBERED: &str = "
 
 #[test]
 fn pool_addresses_active_jobs_and_resources_of_a_retired_version_come_back() {
-    let servers = Servers::found("a", "load-balancer-pool: [192.0.2.200-192.0.2.209]");
+    let servers = Servers::new();
+    servers.init("a", "");
+    servers.edit('a', "load-balancer-pool: []", "load-balancer-pool: [192.0.2.200-192.0.2.209]");
+    servers.start("a");
     servers.apply('a', REMEMBERED);
     servers.kubectl('a', "wait --for=condition=Established crd/widgets.example.com").ok();
     servers.apply('a', "{apiVersion: example.com/v1, kind: Widget, metadata: {name: old, namespace: shop}}");
