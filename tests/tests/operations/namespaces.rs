@@ -284,13 +284,40 @@ fn pool_addresses_active_jobs_and_resources_of_a_retired_version_come_back() {
 
     servers.kubectl('a', "create service loadbalancer other --tcp=80").ok();
     servers.kubectl('a', "wait --for=jsonpath={.status.loadBalancer.ingress[0].ip}=192.0.2.200 service/other").ok();
-    contains(&servers.at('a', &restore).ok(), "192.0.2.200 is taken");
+    add_webhook(&servers, "jobs", &json!({"service": {"namespace": "default", "name": "absent"}}));
+    let failed = servers.at('a', &restore);
+    contains(&failed.stdout, "192.0.2.200 is taken");
+    refused(failed, 1, "controllers stay paused");
+    remove_webhook(&servers, 'a');
+    servers.until("the restore is continued", || servers.at('a', &restore).code == 0);
 
     servers.until("all have addresses", || ["web", "db", "admin"].iter().all(|name| !address(name).is_empty()));
     assert_eq!(["db", "admin", "web"].map(address), ["192.0.2.201", "192.0.2.202", "192.0.2.203"]);
     assert_eq!(active(), get(&servers, 'a', "jobs", "{.items[*].metadata.uid}"));
     assert!(!active().is_empty());
     assert_eq!(get(&servers, 'a', "widgets.v1.example.com", "{.items[*].metadata.name}"), "old");
+}
+
+#[test]
+fn pending_service_does_not_take_the_address_of_another() {
+    let servers = Servers::new();
+    servers.init("a", "");
+    servers.edit('a', "load-balancer-pool: []", "load-balancer-pool: [192.0.2.200-192.0.2.200]");
+    servers.start("a");
+    servers.kubectl('a', "create namespace shop").ok();
+
+    // The older Service is the pending one.
+    servers.kubectl('a', "-n shop create service nodeport admin --tcp=80").ok();
+    servers.kubectl('a', "-n shop create service loadbalancer web --tcp=80").ok();
+    let holders = || get(&servers, 'a', "services", "{.items[?(@.status.loadBalancer.ingress)].metadata.name}");
+    servers.until("the address is assigned", || holders() == "web");
+    servers.kubectl('a', r#"-n shop patch service admin -p {"spec":{"type":"LoadBalancer"}}"#).ok();
+
+    let restore = format!("restore --namespace shop --to {}", now());
+    servers.kubectl('a', "delete namespace shop").ok();
+    servers.at('a', &restore).ok();
+    servers.until("the address is assigned again", || !holders().is_empty());
+    assert_eq!(holders(), "web");
 }
 
 #[test]

@@ -366,7 +366,12 @@ pub fn sort_owners_first(objects: &mut [Old]) {
 pub fn creation_order(objects: &[&Old], stage: Stage) -> Vec<usize> {
     let depths = depths(objects.iter().copied());
     let mut order: Vec<usize> = (0..objects.len()).filter(|at| objects[*at].stage() == stage).collect();
-    order.sort_by_key(|at| (objects[*at].position_in(&CONFIGURATION), Reverse(depths[objects[*at].uid()])));
+    order.sort_by_key(|at| {
+        let old = objects[*at];
+        // Age decides some conflicts, such as that of two load balancers for a port.
+        let created = text(&old.object["metadata"]["creationTimestamp"]);
+        (old.position_in(&CONFIGURATION), Reverse(depths[old.uid()]), created)
+    });
     order
 }
 

@@ -19,6 +19,11 @@ pub(super) fn pool_addresses(old: &Old) -> Vec<String> {
     if old.is("v1", "services") && is_from_pool { balancer_addresses(&old.object) } else { Vec::new() }
 }
 
+/// Whether `old` is a load balancer that had no address from the pool.
+pub(super) fn lacks_pool_address(old: &Old) -> bool {
+    old.is("v1", "services") && old.object["spec"]["type"] == "LoadBalancer" && pool_addresses(old).is_empty()
+}
+
 /// Asks for the old addresses. The controller chooses as soon as the Service exists, so a status would come too late.
 pub(super) fn prefer_pool_addresses(old: &Old, body: &mut Value) {
     let addresses = pool_addresses(old);

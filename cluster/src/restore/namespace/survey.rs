@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use anyhow::{Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use pintle_base::clock::{self, Instant};
 use pintle_common::admin_api::{Action, RestoredObject};
 use pintle_common::admin_client::segment;
@@ -285,7 +285,10 @@ impl Surveyor<'_> {
         }
 
         let registry = &self.api.coordinator.api.ctx().registry;
-        if let Some(converted) = registry.to_served_version(&item.old.resource, &item.old.object).await? {
+        let converted = registry.to_served_version(&item.old.resource, &item.old.object).await;
+        let advice =
+            "convert it from its stored version; if the webhook runs in this namespace, --skip it and repeat this";
+        if let Some(converted) = converted.context(advice)? {
             item.old.object = converted;
         }
 
@@ -383,10 +386,7 @@ impl Surveyor<'_> {
             Data::Replaced if is_empty_allowed => "it has another volume, WITHOUT the old data".to_owned(),
             Data::Replaced => bail!("it exists without its old volume; delete it and its workloads to get that back"),
             Data::Gone(reason) if live.is_some() => bail!("its data is gone: {reason}; delete this PVC"),
-            Data::Gone(reason) if is_empty_allowed && item.old.object["spec"]["storageClassName"] == "" => {
-                format!("WITHOUT a volume, until you create an empty PersistentVolume: {reason}")
-            }
-            Data::Gone(reason) if is_empty_allowed => format!("with a new, EMPTY volume: {reason}"),
+            Data::Gone(reason) if is_empty_allowed => format!("EMPTY, and bound like any new PVC: {reason}"),
             Data::Gone(reason) => bail!("its data is gone: {reason}"),
         };
 
@@ -410,7 +410,7 @@ impl Surveyor<'_> {
         }
         let is_taken = |address: &String| self.balancer_addresses.as_ref().is_some_and(|all| all.contains(address));
         if let Some(address) = addresses.into_iter().find(is_taken) {
-            item.detail = format!("with a NEW load balancer address, because {address} is taken");
+            item.detail = format!("WITHOUT its old load balancer address, because {address} is taken");
             item.has_lost_address = true;
         }
         Ok(())

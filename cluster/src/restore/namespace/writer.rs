@@ -26,7 +26,8 @@ pub(super) async fn write(api: &Api<'_>, survey: Survey, request: &Request) -> R
     }
 
     let marker = Marker::new(api, request);
-    let mut writer = Writer { api, namespace: &request.namespace, survey, marker, is_paused: false };
+    let held_back = survey.items.iter().filter(|item| item.has_failed()).filter_map(awaiting_controller).collect();
+    let mut writer = Writer { api, namespace: &request.namespace, survey, marker, is_paused: false, held_back };
     writer.is_paused = writer.begin().await?;
     for stage in Stage::order(writer.is_paused) {
         if !writer.survey.holds_back(stage) {
@@ -58,6 +59,8 @@ struct Writer<'a> {
     marker: Marker<'a>,
     /// The controllers have confirmed their pause.
     is_paused: bool,
+    /// The old UIDs of the controllers whose dependents have failed. Once those exist, the next attempt would skip them.
+    held_back: BTreeSet<String>,
 }
 
 impl Writer<'_> {
@@ -91,11 +94,15 @@ impl Writer<'_> {
         let mut order = plan::creation_order(&objects, stage);
         order.retain(|at| self.survey.items[*at].state == State::Missing);
         // Such a Service takes the first free address, which may be the old one of another.
-        order.sort_by_key(|at| self.survey.items[*at].has_lost_address);
+        let takes_any_address = |item: &Item| item.has_lost_address || services::lacks_pool_address(&item.old);
+        order.sort_by_key(|at| takes_any_address(&self.survey.items[*at]));
 
-        for at in &order {
+        for at in order {
             self.marker.renew().await?;
-            self.restore(*at).await;
+            if !self.held_back.contains(self.survey.items[at].old.uid()) {
+                self.restore(at).await;
+            }
+            self.held_back.extend(awaiting_controller(&self.survey.items[at]));
         }
         if stage == Stage::Quotas {
             self.wait_for_quotas().await?;
@@ -191,6 +198,14 @@ impl Writer<'_> {
         }
         Ok(())
     }
+}
+
+/// The old UID of the controller of `item`, if `item` has failed or is held back itself. Configuration is restored
+/// whether or not its controller exists.
+fn awaiting_controller(item: &Item) -> Option<String> {
+    let is_absent = item.has_failed() || item.state == State::Missing;
+    let controller = item.old.controller().filter(|_| is_absent && item.old.stage() != Stage::Configuration);
+    controller.map(str::to_owned)
 }
 
 /// Creates an object, with the volume of a PVC.
