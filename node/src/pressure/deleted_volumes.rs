@@ -1,7 +1,7 @@
 //! Discards deleted local volumes when they expire, or earlier if their disk fills.
 //!
-//! Invariant: they go well before any threshold of eviction or image garbage collection is crossed. If the disk fills
-//! faster than they are deleted, those two wait ([`Discarder::is_freeing_space`]).
+//! Invariant: they go well before any threshold of eviction is crossed, and at that of image garbage collection. Until
+//! they are deleted, those two wait ([`Discarder::is_freeing_space`]).
 
 use std::io;
 use std::path::PathBuf;
@@ -115,7 +115,9 @@ fn is_short(observations: &Observations, settings: &Settings) -> bool {
         let (least, most) = limits::DELETED_VOLUMES_MARGIN_BYTES;
         let margin = (disk.whole / 10).clamp(least, most).min(disk.whole / 2);
         let for_images = disk.whole / 100 * u64::from(100_u8.saturating_sub(settings.images.0));
-        is_below(disk.left, margin, highest_threshold([Signal::Disk, Signal::ImageDisk], disk.whole).max(for_images))
+        // Without a margin for images: their cache keeps a disk just below that threshold, and their collection waits.
+        let for_pods = highest_threshold([Signal::Disk, Signal::ImageDisk], disk.whole);
+        is_below(disk.left, margin, for_pods) || disk.left < for_images
     });
     let lacks_inodes = observations.get(&Signal::Inodes).is_some_and(|inodes| {
         is_below(inodes.left, inodes.whole / 10, highest_threshold([Signal::Inodes, Signal::ImageInodes], inodes.whole))
@@ -146,7 +148,7 @@ mod tests {
 
     #[test]
     fn deleted_volumes_go_before_images_and_pods_and_before_the_disk_is_full() {
-        assert_eq!(reserve(Signal::Disk, 100, &settings(&[], 85)), 20);
+        assert_eq!(reserve(Signal::Disk, 100, &settings(&[], 85)), 15);
         assert_eq!(reserve(Signal::Disk, 100, &settings(&[], 100)), 10);
         assert_eq!(reserve(Signal::Disk, 100, &settings(&[("nodefs.available", "30Gi")], 85)), 35);
         assert_eq!(reserve(Signal::Inodes, 100, &settings(&[("imagefs.inodesFree", "20%")], 85)), 25);
