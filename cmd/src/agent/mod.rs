@@ -39,7 +39,12 @@ use crate::units::{self, Amount};
 
 /// Runs the agent until it receives a stop signal. Its containers and its dataplane process keep running.
 pub async fn run(args: AgentArgs, log_flags: Vec<String>) -> Result<()> {
+    let only_checks = args.check_config;
     let (installed, config, mut options) = tokio::task::spawn_blocking(move || configure(args)).await??;
+    if only_checks {
+        return Ok(());
+    }
+
     if config.runtime == Runtime::Cri {
         options.dataplane_arguments = Some([vec!["dataplane".to_owned()], log_flags].concat());
     }
@@ -341,6 +346,9 @@ pub struct AgentArgs {
     /// Nodes in this one process, `<name>-1` and so on; more than one only with the simulated runtime
     #[arg(long, env = "PINTLE_NODES", value_name = "N")]
     nodes: Option<u16>,
+    /// Only check the settings and the files that they name
+    #[arg(long, hide = true)]
+    check_config: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]

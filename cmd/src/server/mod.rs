@@ -106,6 +106,9 @@ pub struct ServerArgs {
     /// A KubeSchedulerConfiguration: profiles, plugins, extenders; overrides the file
     #[arg(long, env = "PINTLE_SCHEDULER_CONFIG", value_name = "FILE")]
     scheduler_config: Option<PathBuf>,
+    /// Only check the settings and the files that they name
+    #[arg(long, hide = true)]
+    check_config: bool,
     #[command(flatten)]
     security: Security,
 }
@@ -136,10 +139,29 @@ impl ServerArgs {
 }
 
 pub async fn run(args: ServerArgs, log_flags: Vec<String>) -> Result<()> {
+    if args.check_config {
+        return check_start(&args.config()?).await;
+    }
+
     let installed = Installed::detect(&args.config);
     let config = Arc::new(args.config()?);
     let repair = Repair::new(&config.data_dir, crate::restart::inherited());
     repair.supervise(Box::pin(run_member(config, &args.config, installed, log_flags, &repair))).await
+}
+
+/// The steps of [`run_member`] that depend on the settings, and that do not disturb a running server.
+async fn check_start(config: &ServerConfig) -> Result<()> {
+    let me = config.myself()?;
+    config.check()?;
+    rehearsal::isolate(config);
+    config.cluster_settings()?;
+    config.api_address.filter(|_| !me.witness).map_or(Ok(()), api_address::check_machine)?;
+    let identity = identify(config, me)?;
+
+    let discard: Sink = Arc::new(|_| Ok(()));
+    let sink = (config.records()?.audit_bytes > 0).then_some(discard);
+    let guards = config.security.start(&issuer(config), sink, &Group::new("check")).await?;
+    guards.encryption.set_rotated_keys(&identity.authority().keyring.encryption).context(pki::KEYRING)
 }
 
 async fn run_member(

@@ -3,6 +3,7 @@
 use pintle_tests::{pintle, root};
 
 use crate::operations::servers::{Servers, address, now};
+use crate::operations::upgrade;
 
 /// In an order in which no page undoes what a later one needs.
 const PAGES: [&str; 8] =
@@ -26,6 +27,9 @@ fn the_commands_of_the_manual_work() {
     servers.until("a restore is possible", || {
         servers.at('a', &format!("restore -n shop --to {} --dry-run", now())).code == 0
     });
+    let (version, format) = upgrade::own_version(&servers);
+    upgrade::package(&servers, "pintle_VERSION_amd64.deb", &version, format, std::env::consts::ARCH);
+
     let machine = |name| format!("--name {name} --address {} --directory {name} --data-dir {name}/data", address(name));
     let join = |name| format!("pintle join {} {} --token $token", servers.api('a'), machine(name));
     // What differs on this machine. `tests/install.rs` has `pintle install`, which adds systemd to `pintle join`.

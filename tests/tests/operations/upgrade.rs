@@ -188,7 +188,7 @@ fn restore_warns_of_an_upgrade_backup_without_keys() {
 }
 
 /// Writes the archive `file`, which describes itself as given. No machine of these tests would run its binary.
-fn package(servers: &Servers, file: &str, version: &str, format: u32, architecture: &str) {
+pub fn package(servers: &Servers, file: &str, version: &str, format: u32, architecture: &str) {
     let description = serde_json::json!({"version": version, "format": format, "architecture": architecture});
     servers
         .shell("mkdir -p root/usr/bin root/usr/share/pintle; head -c 2500000 /dev/urandom > root/usr/bin/pintle")
@@ -197,7 +197,7 @@ fn package(servers: &Servers, file: &str, version: &str, format: u32, architectu
     servers.shell(&format!("tar -C root -czf {file} usr")).ok();
 }
 
-fn own_version(servers: &Servers) -> (String, u32) {
+pub fn own_version(servers: &Servers) -> (String, u32) {
     let own: serde_json::Value = serde_json::from_str(&servers.run("upgrade describe").ok()).expect("JSON");
     let format = own["format"].as_u64().and_then(|format| u32::try_from(format).ok()).expect("a format");
     (own["version"].as_str().expect("a version").to_owned(), format)
@@ -246,6 +246,26 @@ fn apply_refuses_unfit_packages_and_names_machines_without_systemd() {
 
     package(&servers, "same", &version, format, ARCH);
     contains(&apply("same").ok(), "2 of 2 servers and nodes run");
+}
+
+#[test]
+fn configuration_check_finds_what_would_fail_a_start_and_leaves_the_server_running() {
+    let servers = Servers::found("a", "");
+    let check = || servers.run("server --config a/server.yaml --check-config");
+    check().ok();
+
+    let valid = servers.read("a/server.yaml");
+    for setting in ["audit-policy-file: /absent", "encryption-provider-config: /absent", "oidc-issuer-url: 'https://x'"]
+    {
+        servers.write("a/server.yaml", &format!("{valid}security: {{{setting}}}\n"));
+        check().fails();
+    }
+    servers.create('a', "still-running");
+
+    servers.write("agent.yaml", "{servers: ['127.0.0.1:1'], node-ip: 127.0.0.1, runtime: simulated, name: w}");
+    servers.run("agent --config agent.yaml --check-config").ok();
+    servers.write("agent.yaml", &servers.read("agent.yaml").replace("name: w", "name: w, pod-mtu: 100"));
+    contains(&servers.run("agent --config agent.yaml --check-config").fails(), "pod-mtu");
 }
 
 #[test]

@@ -46,6 +46,8 @@ impl Outcome {
 #[derive(Clone, Debug, Default)]
 pub struct Local {
     pub version: String,
+    /// The version of the binary on disk, if that has replaced the running one.
+    pub installed: Option<String>,
     /// The state to report if the machine takes no package.
     pub obstacle: Option<State>,
     /// Whether the installer runs, or has an unfinished trial.
@@ -81,6 +83,10 @@ pub fn follow(order: &Order, local: &Local) -> Action {
         });
     }
 
+    if runs_build && let Some(other) = local.installed.as_ref().filter(|installed| **installed != local.version) {
+        let reason = format!("it runs this build, but would start {other}, which is installed; restart its services");
+        return Action::Report(local.obstacle.clone().unwrap_or(State::Unable(reason)));
+    }
     if runs_build {
         return Action::Report(State::Current);
     }
@@ -103,6 +109,8 @@ pub fn follow(order: &Order, local: &Local) -> Action {
 #[serde(default, rename_all = "camelCase")]
 pub struct Trial {
     pub order: Order,
+    /// The version to go back to.
+    pub previous: String,
     pub boot_id: String,
     /// The units to restart, in this order.
     pub units: Vec<String>,

@@ -123,8 +123,8 @@ impl Node {
             Standing::Unreported | Standing::Busy(_) | Standing::Prepared if is_silent => {
                 Standing::Unable(format!("its agent does not respond; repeat this command when it does, or {BY_HAND}"))
             }
-            Standing::Prepared | Standing::FollowsServer if self.is_ready == Some(false) && !rollout.options.force => {
-                unable("it is not Ready; repair it, or add --force")
+            Standing::Prepared if self.is_ready == Some(false) && !rollout.options.force => {
+                unable("it is not Ready; repair it, or add --force if its build is the cause")
             }
             reported => reported,
         }
@@ -381,6 +381,18 @@ fn refusal(rollout: &Rollout, cluster: &Cluster, turn: &BTreeSet<String>, is_ser
     if rollout.stage == Stage::Preparing {
         if turn.is_empty() && !is_any_done {
             return Some("no machine can take this package".to_owned());
+        }
+        // Its server's trial would fail, so it cannot be left out either.
+        let fails_its_server =
+            |node: &&Node| node.standing(rollout) == Standing::FollowsServer && node.is_ready == Some(false);
+        if let Some(node) =
+            cluster.nodes.iter().find(fails_its_server).filter(|_| is_servers_turn && !rollout.options.force)
+        {
+            return Some(format!(
+                "{} is not Ready, and restarts with the server on its machine; repair it or stop pintle-agent there, or \
+                 add --force if its build is the cause",
+                node.machine
+            ));
         }
         if is_any_unable && !rollout.options.partial {
             return Some("some machines cannot take this package; add --partial to leave them out".to_owned());

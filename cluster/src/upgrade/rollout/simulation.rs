@@ -260,8 +260,14 @@ impl World {
         };
 
         let is_working = machine.is_installer_running || machine.trial.is_some();
-        let local =
-            Local { version, obstacle: None, is_working, job: machine.job.clone(), outcome: machine.outcome.clone() };
+        let local = Local {
+            version,
+            installed: None,
+            obstacle: None,
+            is_working,
+            job: machine.job.clone(),
+            outcome: machine.outcome.clone(),
+        };
         let state = match machine::follow(&order, &local) {
             Action::Report(state) => state,
             Action::Install if risk.is_some() => State::Busy(String::new()),

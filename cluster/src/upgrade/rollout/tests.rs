@@ -248,11 +248,12 @@ fn node_that_went_down_on_trial_does_not_count_as_upgraded() {
 
 #[test]
 fn unready_agent_on_a_server_is_found_before_that_server_installs() {
-    let refused = outcome(|cluster, _| {
+    let refused = outcome(|cluster, options| {
+        options.partial = true;
         cluster.nodes[0].report = report(State::FollowsServer);
         cluster.nodes[0].is_ready = Some(false);
     });
-    contains(&refused, "Refused(\"some machines cannot take this package");
+    contains(&refused, "Refused(\"node v is not Ready, and restarts with the server");
 }
 
 #[test]
@@ -268,4 +269,11 @@ fn broken_node_has_its_turn_last() {
         options.force = true;
     });
     contains(&turn, r#"Installing {"node w"}"#);
+}
+
+#[test]
+fn machine_that_would_start_another_build_is_not_up_to_date() {
+    let order = plan::order(&rollout(), "node v").expect("it is active");
+    let local = machine::Local { version: NEW.to_owned(), installed: Some(OLD.to_owned()), ..Default::default() };
+    assert!(matches!(machine::follow(&order, &local), machine::Action::Report(State::Unable(_))));
 }

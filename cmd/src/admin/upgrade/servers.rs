@@ -55,7 +55,8 @@ impl Servers {
 
             let reason = plain(&refusal.message);
             if first_failure.get_or_insert_with(clock::now).elapsed() > self.timeout {
-                let text = format!("{reason}; see `pintle status`, and then repeat this command");
+                let text =
+                    format!("{reason}; see `journalctl -u 'pintle-*'` on the servers, and then repeat this command");
                 return Err(exit::with(Exit::Unhealthy, text));
             }
             on_retry(&reason);

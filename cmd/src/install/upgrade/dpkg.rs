@@ -6,7 +6,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use pintle_base::clock;
 use pintle_common::host;
 
@@ -104,8 +104,9 @@ fn control_file(entry: &str) -> String {
     control
 }
 
-/// Installs `package` over any version in any state, and restarts nothing.
-pub(super) fn install(package: &Path) -> Result<()> {
+/// Installs `package` over any version in any state, and restarts nothing. Asks `is_wanted` again after another
+/// process has had the lock.
+pub(super) fn install(package: &Path, is_wanted: &dyn Fn() -> bool) -> Result<()> {
     let deadline = clock::now() + limits::DPKG_LOCK_TIMEOUT;
     loop {
         let mut command = Command::new("timeout");
@@ -122,6 +123,7 @@ pub(super) fn install(package: &Path) -> Result<()> {
         }
         tracing::info!("waiting for another process that uses dpkg");
         std::thread::sleep(limits::RETRY);
+        ensure!(is_wanted(), "another process has used dpkg");
     }
 }
 

@@ -6,7 +6,7 @@ use pintle_cluster::upgrade::rollout::plan::BY_HAND;
 use pintle_cluster::upgrade::rollout::wire::{Build, State};
 
 use super::units::{self, Properties};
-use super::{BINARY, dpkg, files, state};
+use super::{BINARY, dpkg, files, limits, state};
 use crate::VERSION;
 use crate::install::systemd;
 
@@ -60,7 +60,10 @@ pub(super) fn observe(unit: &str, build: &Build) -> Result<Local> {
             local.is_working = keep_working()?;
             local.job = state::read::<Job>(state::JOB)?.map(|job| job.order);
             local.outcome = state::read(state::OUTCOME)?;
-            local.obstacle = if local.is_working { None } else { obstacle()? };
+            if !local.is_working {
+                local.obstacle = obstacle()?;
+                local.installed = is_replaced().then(installed_version).flatten();
+            }
         }
     }
 
@@ -71,6 +74,17 @@ pub(super) fn observe(unit: &str, build: &Build) -> Result<Local> {
         local.obstacle = Some(State::Unable(reason));
     }
     Ok(local)
+}
+
+fn is_replaced() -> bool {
+    std::env::current_exe().is_ok_and(|path| path.to_string_lossy().ends_with(" (deleted)"))
+}
+
+/// The version of the binary on disk; `None` if that does not run.
+pub(super) fn installed_version() -> Option<String> {
+    let arguments = ["--signal=KILL", limits::DESCRIBE_SECONDS, BINARY, "--version"];
+    let output = pintle_common::host::run("timeout", &arguments).ok()?;
+    Some(output.trim().strip_prefix("pintle ")?.to_owned())
 }
 
 /// Whether the installer or a trial runs. Starts the unit of a trial that has lost it.

@@ -9,6 +9,7 @@
 //! Invariant: from before the first change until the outcome is recorded, the trial's unit is enabled, and neither it
 //! nor the binary that it runs belongs to a package.
 
+mod config_check;
 mod dpkg;
 mod files;
 pub(crate) mod follower;
@@ -27,9 +28,7 @@ use pintle_cluster::data_dir::FORMAT;
 use pintle_cluster::upgrade::rollout::machine::Trial;
 use serde_json::json;
 
-use super::Installation;
 use crate::VERSION;
-use crate::server::ServerConfig;
 
 /// The binary that packages install, and that their units run.
 const BINARY: &str = "/usr/bin/pintle";
@@ -37,9 +36,7 @@ const BINARY: &str = "/usr/bin/pintle";
 /// Prints this build's description, for the package and for the installer of another build.
 pub(crate) fn describe(checks_config: bool) -> Result<()> {
     if checks_config {
-        let Installation { server, agent } = Installation::read()?;
-        server.as_ref().map(ServerConfig::check).transpose()?;
-        agent.as_ref().map(crate::agent::options).transpose()?;
+        config_check::run()?;
     }
     println!("{}", json!({"version": VERSION, "format": FORMAT, "architecture": std::env::consts::ARCH}));
     Ok(())
@@ -48,7 +45,7 @@ pub(crate) fn describe(checks_config: bool) -> Result<()> {
 /// Whether a trial on this machine is going back to this build. Blocks.
 pub(crate) fn is_going_back() -> bool {
     let trial = state::read::<Trial>(state::TRIAL).ok().flatten();
-    trial.is_some_and(|trial| trial.has_begun && trial.order.build.version != VERSION)
+    trial.is_some_and(|trial| trial.has_begun && trial.previous == VERSION)
 }
 
 /// Fails during a trial, which would start the services again.

@@ -173,12 +173,6 @@ fn damaged(error: io::Error) -> anyhow::Error {
     anyhow::anyhow!("it is damaged or incomplete ({error}); get it again")
 }
 
-/// The version of the package whose files are installed, if that can be read.
-pub(super) fn installed_version() -> Option<String> {
-    let description = std::fs::read(Path::new("/").join(DESCRIPTION)).ok()?;
-    serde_json::from_slice::<Build>(&description).ok().map(|build| build.version)
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::Write;

@@ -89,9 +89,10 @@ impl Staged {
         Ok(())
     }
 
-    pub(super) fn install_new(&self) -> Result<()> {
+    /// See [`dpkg::install`] for `is_wanted`.
+    pub(super) fn install_new(&self, is_wanted: &dyn Fn() -> bool) -> Result<()> {
         if self.uses_dpkg {
-            return dpkg::install(&self.directory.join(NEW_PACKAGE));
+            return dpkg::install(&self.directory.join(NEW_PACKAGE), is_wanted);
         }
         self.files.iter().try_for_each(|file| self.copy_from(NEW_FILES, file))
     }
@@ -99,7 +100,7 @@ impl Staged {
     /// Undoes any part of [`Self::install_new`]. Can be repeated.
     pub(super) fn install_previous(&self) -> Result<()> {
         if self.uses_dpkg {
-            return dpkg::install(&self.directory.join(PREVIOUS_PACKAGE));
+            return dpkg::install(&self.directory.join(PREVIOUS_PACKAGE), &|| true);
         }
 
         for file in &self.files {
@@ -154,7 +155,7 @@ mod tests {
         staged.save_previous().expect("saved");
         staged.install_previous().expect("going back works before the first change, too");
 
-        staged.install_new().expect("installed");
+        staged.install_new(&|| true).expect("installed");
         assert_eq!(binary(), "new");
         staged.discard_new().expect("discarded");
         staged.install_previous().expect("reverted");

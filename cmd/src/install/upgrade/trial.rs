@@ -12,7 +12,7 @@ use pintle_cluster::upgrade::rollout::wire::Order;
 
 use super::staged::Staged;
 use super::units::{self, Properties, systemctl};
-use super::{files, limits, package, state};
+use super::{files, host, limits, state};
 use crate::VERSION;
 
 const PREVIOUS_BINARY: &str = "/usr/libexec/pintle-upgrade/previous";
@@ -27,7 +27,8 @@ pub(super) fn begin(order: &Order, units: Vec<String>) -> Result<()> {
     systemctl(&["enable", units::TRIAL])?;
     files::sync(&["/usr/libexec", UNIT_DIRECTORY])?;
 
-    let trial = Trial { order: order.clone(), boot_id: boot_id()?, units, ..Trial::default() };
+    let trial =
+        Trial { order: order.clone(), previous: VERSION.to_owned(), boot_id: boot_id()?, units, ..Trial::default() };
     state::write(state::TRIAL, &trial)?;
     systemctl(&["start", units::TRIAL])
 }
@@ -87,7 +88,7 @@ fn install(trial: &mut Trial) -> Result<()> {
 
     let version = &trial.order.build.version;
     tracing::info!(version, "installing");
-    Staged::load()?.install_new()?;
+    Staged::load()?.install_new(&|| foreign_build(trial).is_none())?;
     files::sync(&["/usr/bin"])?;
     systemctl(&["daemon-reload"])?;
 
@@ -105,8 +106,7 @@ fn install(trial: &mut Trial) -> Result<()> {
 }
 
 fn revert(trial: &mut Trial, failure: String) -> Result<()> {
-    let is_foreign = |installed: &String| installed != VERSION && *installed != trial.order.build.version;
-    if let Some(installed) = package::installed_version().filter(is_foreign) {
+    if let Some(installed) = foreign_build(trial) {
         record(trial, Some(format!("{failure}; {installed} was installed there by hand meanwhile, and stays")));
         return Ok(());
     }
@@ -142,6 +142,11 @@ fn revert(trial: &mut Trial, failure: String) -> Result<()> {
     let problem = problem.map(|error| format!(", but {error:#}")).unwrap_or_default();
     record(trial, Some(format!("{failure}; the machine is back on {VERSION}{problem}")));
     Ok(())
+}
+
+/// The version of a third build, which an operator has installed during the trial.
+fn foreign_build(trial: &Trial) -> Option<String> {
+    host::installed_version().filter(|installed| installed != VERSION && *installed != trial.order.build.version)
 }
 
 /// Waits until the quorum can spare this server: another may have failed since its turn began. Going back has no
