@@ -21,7 +21,7 @@ pub fn recall(settings: &Settings, identity: &Identity) -> Result<Option<Setting
     let record = record::read(&settings.pki_dir, &settings.me.name).unwrap_or_else(|error| {
         // That the file exists is what counts. A running server rewrites it.
         tracing::warn!(error = format!("{error:#}"), "the recorded members are unknown");
-        Some(MemberRecord { id: settings.me.id, ca_keys: ca_keys.clone(), members: Vec::new() })
+        Some(MemberRecord { id: settings.me.id, ca_keys: ca_keys.clone(), ..MemberRecord::default() })
     });
     Ok(record.and_then(|record| plan::recall(settings, &record, &ca_keys)))
 }

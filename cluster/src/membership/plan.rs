@@ -315,7 +315,7 @@ mod tests {
     fn recalled(members: &[MemberConfig]) -> Settings {
         let me = member("a", "10.0.0.1");
         let settings = Settings { members: vec![me.clone()], me, ..Settings::default() };
-        let record = MemberRecord { id: 1, ca_keys: vec!["old".to_owned()], members: members.to_vec() };
+        let record = MemberRecord { id: 1, ca_keys: vec!["old".to_owned()], members: members.to_vec(), generation: 0 };
         recall(&settings, &record, &["new".to_owned(), "old".to_owned()]).expect("the record applies")
     }
 
@@ -350,7 +350,7 @@ mod tests {
         let configured = vec![member("a", "10.0.0.1"), member("bb", "10.0.0.2")];
         let settings = Settings { me: configured[0].clone(), members: configured.clone(), ..Settings::default() };
         let keys = ["key".to_owned()];
-        let record = MemberRecord { id: 1, ca_keys: keys.to_vec(), members: configured[..1].to_vec() };
+        let record = MemberRecord { id: 1, ca_keys: keys.to_vec(), members: configured[..1].to_vec(), generation: 0 };
 
         let recalled = recall(&settings, &record, &keys).expect("the record applies");
         assert!(require_others(&recalled).is_err());
@@ -359,7 +359,7 @@ mod tests {
     #[test]
     fn record_ends_with_new_keys_or_a_new_join() {
         let keys = ["key".to_owned()];
-        let record = MemberRecord { id: 5, ca_keys: keys.to_vec(), members: Vec::new() };
+        let record = MemberRecord { id: 5, ca_keys: keys.to_vec(), ..MemberRecord::default() };
         let founder = Settings { me: member("a", "10.0.0.1"), ..Settings::default() };
 
         assert!(recall(&founder, &record, &keys).is_some(), "`pintle init` again, with the old keys");

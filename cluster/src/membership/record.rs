@@ -10,11 +10,14 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use pintle_base::{clock, durable};
 use pintle_common::config::MemberConfig;
+use pintle_common::exit::Exit;
 use serde::{Deserialize, Serialize};
 
 use crate::blocking::blocking;
 use crate::limits;
+use crate::member::Permanent;
 use crate::parts::Parts;
+use crate::settings::Settings;
 
 /// Later releases may add fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,7 +29,13 @@ pub struct MemberRecord {
     pub ca_keys: Vec<String>,
     /// The last membership that this server has seen.
     pub members: Vec<MemberConfig>,
+    /// That of the data directory in which this server last took part; see [`begin_generation`].
+    #[serde(default)]
+    pub generation: u64,
 }
+
+/// In the data directory. Without it, the generation is 0.
+const GENERATION_FILE: &str = "generation";
 
 pub fn path(pki_dir: &Path, name: &str) -> PathBuf {
     pki_dir.join(format!("member-{}.json", name.replace('/', "_")))
@@ -70,6 +79,44 @@ pub(super) fn merge(name: &str, configured: &[MemberConfig], recorded: &[MemberC
     configured.iter().chain(recorded.iter().filter(is_new)).cloned().collect()
 }
 
+/// Marks `data_dir`, whose data is about to be replaced, as later than any in which the server `name` has taken part.
+/// Blocks.
+pub fn begin_generation(pki_dir: &Path, name: &str, data_dir: &Path) -> Result<()> {
+    let Ok(Some(record)) = read(pki_dir, name) else { return Ok(()) };
+    let path = data_dir.join(GENERATION_FILE);
+    let next = record.generation.saturating_add(1);
+    durable::replace(&path, format!("{next}\n").as_bytes()).with_context(|| format!("write {}", path.display()))
+}
+
+/// Refuses data that the server has since replaced, as on a disk that was not mounted when it rejoined. It would have
+/// forgotten its votes and the writes that it has acknowledged. Blocks.
+pub fn refuse_earlier_generation(settings: &Settings) -> Result<()> {
+    let Settings { pki_dir, data_dir, me, .. } = settings;
+    let Ok(Some(record)) = read(pki_dir, &me.name) else { return Ok(()) };
+    if record.id != me.id || generation(data_dir)? >= record.generation {
+        return Ok(());
+    }
+
+    let message = format!(
+        "server {} has run on other data since it used {}, as when a disk is mounted late; move that directory's raft \
+         and state away, so that it rejoins. If this is the cluster's last copy, run `pintle restore {}`",
+        me.name,
+        data_dir.display(),
+        data_dir.display()
+    );
+    Err(Permanent { exit: Exit::Conflict, message }.into())
+}
+
+fn generation(data_dir: &Path) -> Result<u64> {
+    let path = data_dir.join(GENERATION_FILE);
+    match std::fs::read(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
+        Err(error) => Err(error).with_context(|| format!("read {}", path.display())),
+        // A damaged one proves nothing about the data.
+        Ok(content) => Ok(String::from_utf8_lossy(&content).trim().parse().unwrap_or(0)),
+    }
+}
+
 /// Keeps the file current. Runs until dropped.
 pub(super) async fn keep_current(parts: Parts) {
     let mut views = parts.shared.views();
@@ -110,8 +157,12 @@ pub(super) async fn keep_current(parts: Parts) {
 
 async fn save(parts: &Parts, members: Vec<MemberConfig>) -> Result<()> {
     let settings = parts.settings.clone();
-    let record = MemberRecord { id: settings.me.id, ca_keys: parts.identity.authority().lineage()?, members };
-    blocking(move || write(&settings.pki_dir, &settings.me.name, &record)).await
+    let ca_keys = parts.identity.authority().lineage()?;
+    blocking(move || {
+        let record = MemberRecord { id: settings.me.id, ca_keys, members, generation: generation(&settings.data_dir)? };
+        write(&settings.pki_dir, &settings.me.name, &record)
+    })
+    .await
 }
 
 fn write(pki_dir: &Path, name: &str, record: &MemberRecord) -> Result<()> {
@@ -139,7 +190,8 @@ mod tests {
         let configured = [a.clone(), b.clone()];
         assert_eq!(current_members(dir.path(), "a", &configured), configured);
 
-        let record = MemberRecord { id: 1, ca_keys: Vec::new(), members: vec![c.clone(), member("a", 1, "old")] };
+        let record =
+            MemberRecord { id: 1, ca_keys: Vec::new(), members: vec![c.clone(), member("a", 1, "old")], generation: 0 };
         write(dir.path(), "a", &record).expect("written");
         assert_eq!(current_members(dir.path(), "a", &configured), [a.clone(), c.clone()]);
         assert_eq!(known_members(dir.path(), "a", &configured), [a, b.clone(), c]);

@@ -113,7 +113,8 @@ impl<'a> Destination<'a> {
             own_cluster = cluster_of(config)?;
         }
         let progress = Progress::new(Output::Text);
-        if intent.mode != Mode::Rehearsal {
+        // Without keys, only the source can tell this cluster's servers from another's.
+        if intent.mode != Mode::Rehearsal && !own_cluster.cas.is_empty() {
             let step = progress.begin("old servers");
             let outcome = progress.during(&step, own_cluster.refuse_running(intent.assumes_stopped)).await;
             progress.clear();
@@ -418,6 +419,7 @@ impl<'a> Destination<'a> {
     fn write_files(&self, setup: &Setup) -> Result<()> {
         let Setup { config, keys, bundle } = setup;
         let directory = std::path::absolute(&self.machine.directory)?;
+        record::begin_generation(&config.pki_dir, &config.name, &self.data_dir)?;
         if let Some(bundle) = bundle {
             if self.has_new_keys() {
                 new_keys::install(keys, &config.pki_dir)?;

@@ -14,8 +14,8 @@ use pintle_base::task::Group;
 use pintle_cluster::backup::before_upgrade;
 use pintle_cluster::data_dir::Stamp;
 use pintle_cluster::identity::Identity;
-use pintle_cluster::membership::discovery;
 use pintle_cluster::membership::plan::{self, Start};
+use pintle_cluster::membership::{discovery, record};
 use pintle_cluster::settings::Settings;
 use pintle_cluster::shared;
 use pintle_common::exit::{self, Exit};
@@ -57,15 +57,22 @@ pub(super) async fn start(
     let recalled = discovery::recall(settings, identity)?;
     let was_rejoining = recalled.is_some() && has_data && !raft::is_admitted(&raft_dir).map_err(member::refused)?;
     let Start { cluster_id, peers, join } = match claimed {
-        Some((cluster_id, _)) if !was_rejoining => Start::as_configured(settings, cluster_id),
+        Some((cluster_id, _)) if !was_rejoining => {
+            if has_data && recalled.is_some() {
+                record::refuse_earlier_generation(settings)?;
+            }
+            Start::as_configured(settings, cluster_id)
+        }
         _ => {
             if let Some(recalled) = &recalled {
                 plan::require_others(recalled)?;
             }
-            tokio::select! {
+            let start = tokio::select! {
                 () = server.stopping() => return Ok(None),
                 start = find_cluster(recalled.as_ref().unwrap_or(settings), identity, &peering, &raft_dir) => start?,
-            }
+            };
+            record::begin_generation(&config.pki_dir, &me.name, &config.data_dir)?;
+            start
         }
     };
 

@@ -63,6 +63,26 @@ fn first_server_without_its_data_waits_for_the_others_and_rejoins() {
 }
 
 #[test]
+fn disk_that_is_mounted_after_its_server_has_rejoined_is_refused() {
+    let servers = grown();
+    servers.stop("c");
+    servers.shell("mv c/data c/unmounted").ok();
+    servers.start("c");
+    servers.until("c has recorded it", || servers.read("c/pki/member-c.json").contains("\"generation\": 1"));
+
+    servers.kill("c");
+    servers.shell("rm -r c/data; mv c/unmounted c/data").ok();
+    servers.spawn('c');
+    contains(&servers.exits('c'), "has run on other data");
+
+    servers.shell("rm -r c/data/raft c/data/state").ok();
+    servers.start("c");
+    assert_eq!(servers.config_maps('c'), "ledger");
+    servers.stop("c");
+    servers.start("c");
+}
+
+#[test]
 fn removed_first_server_that_boots_empty_founds_nothing_and_can_join_again() {
     let servers = grown();
     servers.kill("a");
