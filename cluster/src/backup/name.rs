@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use jiff::Timestamp;
 use pintle_backup::name::{BackupName, CHANGES_DIR, KEYS_DIR, KeysName, Origin, SegmentName};
 
 /// The directories of a target.
@@ -32,6 +33,14 @@ impl FileName {
             Self::Keys(name) => &name.origin,
             Self::Segment(name) => &name.origin,
             Self::Backup(name) => &name.origin,
+        }
+    }
+
+    pub fn time(&self) -> Timestamp {
+        match self {
+            Self::Keys(name) => name.time,
+            Self::Segment(name) => name.time,
+            Self::Backup(name) => name.time,
         }
     }
 

@@ -1,11 +1,15 @@
 //! Finds what a restore takes from the newest files, whichever moment it restores: keys, settings and revocations.
 //!
 //! Going back in time must not bring a retired key or a revoked user back, and nodes have only the latest CA.
+//!
+//! Serials and revisions do not order histories: a restore of a single old file sets the keys back, and one that is
+//! abandoned has the highest revisions. So keys and settings are those of the history that ran last.
 
 use std::collections::BTreeMap;
 
 use anyhow::Result;
 use bytes::Bytes;
+use jiff::Timestamp;
 use pintle_backup::Secret;
 use pintle_backup::name::{KeysName, Kind};
 
@@ -30,21 +34,31 @@ pub struct NewestKeys {
     pub revoked: BTreeMap<String, u64>,
     pub rotation: Option<Rotation>,
     sources: Vec<Source>,
-    /// The bundle of the restored backup, and its revision.
-    base: Option<(Bundle, i64)>,
+    base: Option<Base>,
+}
+
+/// What the restored backup itself says.
+pub(super) struct Base {
+    pub bundle: Bundle,
+    pub revision: i64,
+    pub history: Option<u64>,
+    pub taken: Timestamp,
 }
 
 /// A record, and the server and revision at which it held.
 pub(super) struct Source {
     server: String,
     revision: i64,
+    history: Option<u64>,
+    /// The time of the last file of that history.
+    last_written: Timestamp,
     record: KeyRecord,
     /// As for a history that ran beside the one that the operator has chosen.
     counts_only_revocations: bool,
 }
 
 impl NewestKeys {
-    pub(super) fn new(mut sources: Vec<Source>, base: Option<(Bundle, i64)>) -> Self {
+    pub(super) fn new(mut sources: Vec<Source>, base: Option<Base>) -> Self {
         sources.sort_by_key(|source| source.revision);
 
         let mut revoked: BTreeMap<String, u64> = BTreeMap::new();
@@ -54,9 +68,12 @@ impl NewestKeys {
         }
 
         let own: Vec<&Source> = sources.iter().filter(|source| !source.counts_only_revocations).collect();
-        let rotations = of_newest_history(&own).filter_map(|source| source.record.rotation.clone());
-        let rotation = rotations.max_by_key(|it| it.serial);
-        let bundles = bundles(&own, base.as_ref());
+        let current = of_current_history(&own, base.as_ref());
+        let rotation = current.iter().filter_map(|source| source.record.rotation.clone()).max_by_key(|it| it.serial);
+
+        let recorded = own.iter().map(|source| &source.record.bundle);
+        let mut bundles: Vec<Bundle> = base.iter().map(|base| &base.bundle).chain(recorded).cloned().collect();
+        bundles.extend(installed(&current, base.as_ref()));
         Self { bundles, revoked, rotation, sources, base }
     }
 
@@ -68,7 +85,7 @@ impl NewestKeys {
 
     /// Whether anything but the restored backup itself has told of keys and revocations.
     pub fn knows_more_than_base(&self) -> bool {
-        let base_revision = self.base.as_ref().map(|(_, revision)| *revision);
+        let base_revision = self.base.as_ref().map(|base| base.revision);
         self.sources.iter().any(|source| Some(source.revision) != base_revision)
     }
 }
@@ -84,11 +101,14 @@ impl Recovery<'_> {
         let records = read_key_records(&mut self.copies, &self.secret, &names).await;
         let is_complete = records.iter().all(Option::is_some) && self.has_current_records(&names);
 
+        let ends = self.ends_of_histories();
         let mut sources = Vec::new();
         for (name, record) in names.into_iter().zip(records) {
             let is_rival = name.origin.history.is_some_and(|id| rivals.contains(&HistoryId(id)));
             let Some(record) = record else { continue };
             sources.push(Source {
+                history: name.origin.history,
+                last_written: ends.get(&name.origin.history).copied().unwrap_or(name.time),
                 server: name.origin.server,
                 revision: name.revision,
                 record,
@@ -112,6 +132,18 @@ impl Recovery<'_> {
                 (sources, Some(warning))
             }
         }
+    }
+
+    /// The time of the last file of each history. A server takes its backup before an upgrade without a quorum.
+    fn ends_of_histories(&self) -> BTreeMap<Option<u64>, Timestamp> {
+        let mut ends = BTreeMap::new();
+        for name in self.copies.names(self.cluster) {
+            if !matches!(name, FileName::Backup(backup) if backup.kind == Kind::Upgrade) {
+                let end = ends.entry(name.origin().history).or_insert(name.time());
+                *end = name.time().max(*end);
+            }
+        }
+        ends
     }
 
     /// Whether the server that wrote last also keeps records. Releases up to `98433dc5` do not, also after a rollback,
@@ -168,6 +200,8 @@ impl Recovery<'_> {
         }
         let record = KeyRecord { bundle, revoked: view.policy.revoked, rotation: view.rotation, branch: view.branch };
         Ok(Some(Source {
+            history: found.base.manifest.history,
+            last_written: found.point.time,
             server: found.base.name.origin.server,
             revision: found.base.revision,
             record,
@@ -219,51 +253,43 @@ async fn read_key_records(copies: &mut Copies, secret: &Secret, names: &[KeysNam
     records
 }
 
-/// The bundles of `base` and of `sources`, which are oldest first, and last the one that a restore installs.
-fn bundles(sources: &[&Source], base: Option<&(Bundle, i64)>) -> Vec<Bundle> {
-    let recorded = sources.iter().map(|source| &source.record.bundle);
-    let mut all: Vec<Bundle> = base.map(|(bundle, _)| bundle).into_iter().chain(recorded).cloned().collect();
-    let Some(mut newest) = newest_settings(sources, base).cloned() else { return all };
-
-    // Serials count only within a history: a restore of a single old file sets the keys back.
-    let began = of_newest_history(sources).next().map_or(0, |source| source.revision);
-    let current_base = base.filter(|(_, revision)| *revision >= began).map(|(bundle, _)| bundle);
-    let current = of_newest_history(sources).map(|source| &source.record.bundle).chain(current_base);
-    let keys = current.map(|bundle| &bundle.keys).max_by_key(|keys| keys.keyring.serial);
-    if let Some(keys) = keys.filter(|keys| keys.keyring.serial > newest.keys.keyring.serial) {
-        newest.keys = keys.clone();
+/// Those of `sources` that are of the history that ran last. None if only `base` is of that one.
+fn of_current_history<'a>(sources: &[&'a Source], base: Option<&Base>) -> Vec<&'a Source> {
+    let Some(last) = sources.iter().max_by_key(|source| (source.last_written, source.revision)) else {
+        return Vec::new();
+    };
+    // A release names no history, but may have continued this one after a rollback.
+    let is_of_another = |base: &Base| base.history.is_some() && last.history.is_some() && base.history != last.history;
+    if base.is_some_and(|base| is_of_another(base) && base.taken > last.last_written) {
+        return Vec::new();
     }
-    all.push(newest);
-    all
-}
 
-/// Those of `sources`, which are oldest first, that are of the same history as the last.
-fn of_newest_history<'a>(sources: &[&'a Source]) -> impl Iterator<Item = &'a Source> {
     // Each history has the time of its own restore.
-    let branch = sources.last().map(|last| &last.record.branch);
-    sources.iter().copied().filter(move |source| Some(&source.record.branch) == branch)
+    sources.iter().copied().filter(|source| source.record.branch == last.record.branch).collect()
 }
 
-/// The last word of any server of the newest history. One that still waits for its restart must not turn encryption
-/// off.
-fn newest_settings<'a>(sources: &[&'a Source], base: Option<&'a (Bundle, i64)>) -> Option<&'a Bundle> {
+/// The bundle that a restore installs. `current` is oldest first.
+fn installed(current: &[&Source], base: Option<&Base>) -> Option<Bundle> {
     let encrypts = |bundle: &Bundle| bundle.files.contains_key(ENCRYPTION);
-    let Some(last) = sources.last() else { return base.map(|(bundle, _)| bundle) };
-
-    let mut last_of_server: BTreeMap<&str, &Source> = BTreeMap::new();
-    for source in of_newest_history(sources) {
-        last_of_server.insert(&source.server, source);
-    }
-    let newest =
-        last_of_server.into_values().max_by_key(|source| (encrypts(&source.record.bundle), source.revision))?;
+    let Some(last) = current.last() else { return base.map(|base| base.bundle.clone()) };
 
     // The records may lack what only a later backup has, because their upload failed or they were deleted.
-    match base {
-        Some((bundle, revision))
-            if *revision > last.revision && encrypts(bundle) >= encrypts(&newest.record.bundle) =>
-        {
-            Some(bundle)
+    let is_later = |base: &&Base| match base.history.zip(last.history) {
+        Some((own, current)) => own == current && base.revision > last.revision,
+        None => base.revision > last.revision,
+    };
+    let later_base = base.filter(is_later).map(|base| &base.bundle);
+
+    // The last word of any server counts. One that still waits for its restart must not turn encryption off.
+    let last_of_server: BTreeMap<&str, &Source> = current.iter().map(|source| (&*source.server, *source)).collect();
+    let newest = last_of_server.into_values().max_by_key(|it| (encrypts(&it.record.bundle), it.revision))?;
+    let recorded = &newest.record.bundle;
+    let mut bundle = later_base.filter(|base| encrypts(base) >= encrypts(recorded)).unwrap_or(recorded).clone();
+
+    for other in current.iter().map(|source| &source.record.bundle).chain(later_base) {
+        if other.keys.keyring.serial > bundle.keys.keyring.serial {
+            bundle.keys = other.keys.clone();
         }
-        _ => Some(&newest.record.bundle),
     }
+    Some(bundle)
 }

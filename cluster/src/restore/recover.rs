@@ -12,7 +12,7 @@ use pintle_common::admin_api::BackupList;
 use super::lookup::Found;
 pub use super::lookup::{Point, Recovery};
 pub use super::newest_keys::NewestKeys;
-use super::newest_keys::Source;
+use super::newest_keys::{Base, Source};
 use super::{newest_keys, replica};
 use crate::backup::catalogue::{HistoryId, Moment};
 use crate::backup::copies::{Copies, Damage, DamageKind};
@@ -103,8 +103,10 @@ impl Recovery<'_> {
         if found.base.manifest.bundle.is_some() {
             found.warnings.extend(warning);
         }
-        let keys = NewestKeys::new(sources, found.base.manifest.bundle.clone().map(|it| (it, found.base.revision)));
-        Ok((found, keys))
+
+        let Manifest { bundle, history, taken, .. } = found.base.manifest.clone();
+        let base = bundle.map(|bundle| Base { bundle, revision: found.base.revision, history, taken });
+        Ok((found, NewestKeys::new(sources, base)))
     }
 
     /// Shows one step, and none for a backup that it unpacks.

@@ -202,6 +202,11 @@ impl SourceArgs {
                 recovery.cluster = *cluster;
                 // As after --new-keys.
                 if recovery.was_restored().await {
+                    progress.note(&format!(
+                        "warning: this reads the cluster {cluster:08x}, whose secret this server has; for another \
+                         one in {}, pass --secret-file",
+                        recovery.copies.describe()
+                    ));
                     return Ok(());
                 }
             }

@@ -111,7 +111,7 @@ impl Restore<'_> {
         let request = Request { source, file, other_targets, to: self.args.to, secret };
         let (mut recovery, wanted) = reading.open(request, self.scratch, self.progress).await?;
         let is_latest = matches!(wanted, Wanted::Moment(Moment::Latest));
-        recovery.checks_revocations = !is_latest;
+        recovery.checks_revocations = !is_latest || recovery.history.is_some();
         let recovered = recovery.recover(&wanted).await?;
         source::print_warnings(&recovery, &recovered, self.progress);
 
@@ -191,6 +191,7 @@ impl Restore<'_> {
             let errors = copies.add(targets.into_iter().map(Location::Target).collect()).await;
             let mut recovery = Recovery::new(copies, cluster, secret, &scratch);
             recovery.history = self.args.reading.history;
+            recovery.checks_revocations = true;
             let latest = recovery.copies.catalogue(cluster).plan(Moment::Latest, recovery.history).ok();
             (errors, latest, recovery.newest_keys().await)
         };

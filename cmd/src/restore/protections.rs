@@ -77,6 +77,11 @@ impl Protections<'_> {
         if self.newest.bundles.iter().any(|bundle| bundle.keys.keyring.serial > serial) {
             let latest = self.newest.rotation.as_ref();
             loaded.changes.extend(rotation::set_back(&loaded.snapshot, serial, latest).await?);
+            notes.push(
+                "warning: the keys are those of the history that ran last, and an abandoned one had rotated its own \
+                 further; repeat those `pintle rotate` commands, unless you have already"
+                    .to_owned(),
+            );
         }
 
         let keys = Keys::new(effective, &self.newest.bundles).await?;

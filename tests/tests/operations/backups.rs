@@ -258,6 +258,37 @@ fn keys_of_an_abandoned_history_do_not_return() {
 }
 
 #[test]
+fn abandoned_restore_does_not_bring_retired_keys_back() {
+    let servers = Servers::found("a", "backup: {directory: HOME/outside}");
+    servers.write("secret", &servers.at('a', "backup secret").ok());
+    servers.kubectl('a', "create secret generic db --from-literal password=hunter2").ok();
+    servers.stop("a");
+    servers.shell("cp -a a original; cp a/admin.kubeconfig retired").ok();
+    servers.run("restore --to latest --directory a").ok();
+    servers.start("a");
+    servers.at('a', "backup save").ok();
+    servers.stop("a");
+
+    servers.shell("rm -r a; mv original a").ok();
+    servers.start("a");
+    servers.until("encryption is on", || servers.at('a', "rotate encryption-key").code == 0);
+    servers.at('a', "rotate ca").ok();
+    servers.shell("cp a/admin.kubeconfig current").ok();
+    servers.create('a', "last");
+    let moment = now();
+    servers.stop("a");
+
+    servers.shell("rm -r a").ok();
+    let machine = format!("--name a --address {} --directory a --data-dir a/data", servers.address('a'));
+    servers.run(&format!("restore outside --to {moment} --secret-file secret {machine}")).ok();
+    servers.start("a");
+    servers.kubectl_as("current", "get secret db").ok();
+    servers.kubectl_as("retired", "get secret db").fails();
+    let line = "get /registry/secrets/default/db --print-value-only";
+    assert!(crate::operations::credentials::store(&servers, 'a', "current", line).ok().starts_with("k8s:enc:"));
+}
+
+#[test]
 fn revocation_survives_the_deletion_of_its_key_record() {
     let servers = Servers::found("a", "");
     servers.write("ann", &servers.at('a', "user add ann --role view").ok());
