@@ -40,8 +40,14 @@ pub fn expired_segments<'a>(
     let is_recent = |name: &SegmentName| name.time >= since && (name.time <= newest || newest < since);
     let recent = own.iter().rposition(|(name, _)| is_recent(name)).map_or(0, |position| position + 1);
 
-    let kept = fitting.min(recent);
-    own.into_iter().skip(kept.max(1)).map(|(name, _)| name).collect()
+    // One that is dated after the newest stays, because it may be the newest whose date is wrong.
+    let mut expired = Vec::new();
+    for (position, (name, _)) in own.into_iter().enumerate().skip(1) {
+        if position >= fitting || (position >= recent && name.time < since) {
+            expired.push(name);
+        }
+    }
+    expired
 }
 
 #[cfg(test)]
@@ -88,6 +94,7 @@ mod tests {
         };
         assert_eq!(expired([90, 110, 5, 120]), [1]);
         assert_eq!(expired([90, 110, 120, 5]), [1]);
-        assert_eq!(expired([9000, 90, 110, 120]), [2, 1]);
+        assert_eq!(expired([9000, 90, 110, 120]), [2]);
+        assert_eq!(expired([500, 510, 520, 105]), [0_i64; 0], "the clock is behind now");
     }
 }

@@ -353,10 +353,18 @@ fn run(cli: Cli) -> Result<()> {
             | Command::Rotate(_)
             | Command::Upgrade(_)
     );
-    // A verification outlasts a connection that the bucket resets, and removes its temporary files.
-    let verifier =
-        matches!(cli.command, Command::Backup(BackupCommand::Other(backup::command::BackupCommand::Verify(_))));
-    if !daemon && !balancer && !bench && !relay && !installer && !verifier {
+    // These commands outlast a connection that a bucket resets, and restore the signal before they print.
+    let reads_bucket = matches!(
+        cli.command,
+        Command::Backup(
+            BackupCommand::Export(_)
+                | BackupCommand::Other(
+                    backup::command::BackupCommand::Verify(_)
+                        | backup::command::BackupCommand::List { source: Some(_), .. }
+                )
+        )
+    );
+    if !daemon && !balancer && !bench && !relay && !installer && !reads_bucket {
         signals::restore_sigpipe();
     }
     // These commands expect servers to be down, and report that themselves.

@@ -398,4 +398,11 @@ mod tests {
         assert_eq!(missing(&local[1..], 2), [local[0].0.clone()]);
         assert_eq!(missing(&local[1..], 1), [], "it has expired there");
     }
+
+    #[test]
+    fn clock_that_is_days_behind_expires_no_segment() {
+        let backups = [saved(1, 90, 10), saved(1, 20, 30)].map(|name| (FileName::Backup(name), 0));
+        let segments = [segment(1, 91, 11, 20), segment(1, 92, 21, 30), segment(1, 21, 31, 40)];
+        assert_eq!(expired_changes(&[&backups[..], &segments].concat(), &of_history(1), at(21), RETENTION), []);
+    }
 }

@@ -1,10 +1,10 @@
 //! Deletes a server's expired files. A failure only warns, because a bucket may forbid deleting.
 
 use anyhow::{Result, anyhow};
-use jiff::Timestamp;
 use pintle_backup::Target;
-use pintle_backup::name::{BackupName, Origin};
+use pintle_backup::name::BackupName;
 
+use super::service::{Backups, Job};
 use super::settings::Settings;
 use super::{listing, plan};
 use crate::limits;
@@ -21,28 +21,35 @@ pub(super) async fn prune_backups(target: &Target, latest: &BackupName, settings
     }
 }
 
-/// Deletes segments and key records from all targets. Fails if too many stay: everything lists them.
-pub(super) async fn prune_changes(settings: &Settings, origin: &Origin, now: Timestamp) -> Result<()> {
-    let mut outcome = Ok(());
-    for target in settings.targets() {
-        let mut count = 0;
-        let pruned = async {
-            let expired = plan::expired_changes(&listing::files(&target).await?, origin, now, settings.retention());
-            count = expired.len();
-            delete(&target, expired.iter().map(ToString::to_string).collect()).await
-        };
-        let Err(error) = pruned.await else { continue };
+impl Backups {
+    /// Deletes segments and key records from all targets. Reports it if too many stay, because everything lists them.
+    pub(super) async fn prune_changes(&self) {
+        let mut backlog = None;
+        let mut is_known = true;
+        for target in self.settings.targets() {
+            let mut count = None;
+            let pruned = async {
+                let files = listing::files(&target).await?;
+                let expired = plan::expired_changes(&files, &self.origin(), self.now(), self.settings.retention());
+                count = Some(expired.len());
+                delete(&target, expired.iter().map(ToString::to_string).collect()).await
+            };
+            let Err(error) = pruned.await else { continue };
 
-        tracing::warn!(error = format!("{error:#}"), %target, "expired changes are not deleted");
-        if count > limits::UNDELETED_SEGMENTS {
-            outcome = Err(anyhow!(
-                "over {} expired files stay in {target}, and slow down restores; allow their deletion, or expire \
-                 changes/ with a lifecycle rule",
-                limits::UNDELETED_SEGMENTS
-            ));
+            tracing::warn!(error = format!("{error:#}"), %target, "expired changes are not deleted");
+            is_known &= count.is_some();
+            if count > Some(limits::UNDELETED_SEGMENTS) {
+                backlog = Some(anyhow!(
+                    "over {} expired files stay in {target}, and slow down restores; allow their deletion, or expire \
+                     changes/ with a lifecycle rule",
+                    limits::UNDELETED_SEGMENTS
+                ));
+            }
+        }
+        if is_known || backlog.is_some() {
+            self.report(Job::Pruning, backlog.as_ref());
         }
     }
-    outcome
 }
 
 /// Oldest first, so that an interruption leaves no gap, and a locked file is the last that is tried.

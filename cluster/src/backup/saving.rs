@@ -4,7 +4,7 @@
 //! with stale data; and old backups are deleted only after a new one was verified.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -36,16 +36,26 @@ enum Medium {
     Memory,
 }
 
+/// Counts a backup until it is dropped.
+struct InProgress<'a>(&'a AtomicU64);
+
+impl<'a> InProgress<'a> {
+    fn new(count: &'a AtomicU64) -> Self {
+        count.fetch_add(1, Ordering::SeqCst);
+        Self(count)
+    }
+}
+
+impl Drop for InProgress<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
 impl Backups {
     /// Takes a backup on request, and waits for its upload. `is_downloaded` means that the client will fetch it.
     pub async fn save_now(self: &Arc<Self>, is_downloaded: bool) -> Result<BackupEntry> {
-        self.manual_saves.fetch_add(1, Ordering::SeqCst);
-        let saved = self.save_manual(is_downloaded).await;
-        self.manual_saves.fetch_sub(1, Ordering::SeqCst);
-        saved
-    }
-
-    async fn save_manual(self: &Arc<Self>, is_downloaded: bool) -> Result<BackupEntry> {
+        let _in_progress = InProgress::new(&self.saves_in_progress);
         let Saved { name, bytes, memory, .. } = self.save(Kind::Manual, is_downloaded).await?;
         let mut targets = Vec::new();
         if memory.is_none() {
@@ -149,6 +159,7 @@ impl Backups {
     }
 
     async fn save_and_upload(&self, kind: Kind) -> Result<(BackupName, i64)> {
+        let _in_progress = InProgress::new(&self.saves_in_progress);
         let Saved { name, revision, memory, .. } = self.save(kind, false).await?;
         match (memory, &self.settings.bucket) {
             (Some(file), Some(bucket)) => self.upload_backup(bucket, &name, &file.path()).await?,

@@ -43,8 +43,8 @@ pub struct Backups {
     /// Held while a backup is written.
     pub(super) writing: tokio::sync::Mutex<()>,
     pub(super) saved: AtomicU64,
-    /// The manual backups that are being saved. They are uploaded outside the queue.
-    pub(super) manual_saves: AtomicU64,
+    /// The backups that may be in the directory, but neither in the bucket nor in its queue yet.
+    pub(super) saves_in_progress: AtomicU64,
     /// The last scheduled backup, which may be only in the bucket.
     pub(super) last_scheduled: Mutex<Option<BackupName>>,
     pub(super) is_rotation_backup_queued: AtomicBool,
@@ -123,7 +123,7 @@ impl Backups {
             state: watch::Sender::default(),
             writing: tokio::sync::Mutex::default(),
             saved: AtomicU64::new(0),
-            manual_saves: AtomicU64::new(0),
+            saves_in_progress: AtomicU64::new(0),
             last_scheduled: Mutex::default(),
             is_rotation_backup_queued: AtomicBool::new(false),
             in_memory: Mutex::default(),

@@ -13,11 +13,11 @@ use pintle_base::clock;
 use pintle_store::{WatchBatch, WatchOptions};
 use tokio::sync::{mpsc, oneshot};
 
+use super::listing;
 use super::name::FileName;
 use super::plan::{self, Budget, Position, Upkeep};
 use super::recorder::{Mark, Recorder, Segment};
 use super::service::{Backups, Job, Member, Recorded, retries};
-use super::{listing, pruning};
 use crate::limits;
 
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(15);
@@ -195,8 +195,7 @@ fn keep_within_limits(backups: &Arc<Backups>, upkeep: Option<Upkeep>) {
         if needs_backup {
             task.report(Job::Backup, task.save_scheduled().await.as_ref().err());
         }
-        let pruned = pruning::prune_changes(&task.settings, &task.origin(), task.now()).await;
-        task.report(Job::Pruning, pruned.as_ref().err());
+        task.prune_changes().await;
     });
 }
 

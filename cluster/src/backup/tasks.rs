@@ -7,7 +7,7 @@ use pintle_base::clock;
 use pintle_raft as raft;
 
 use super::service::{Backups, Job, Member, retries};
-use super::{pruning, shipper};
+use super::shipper;
 use crate::identity::Identity;
 use crate::limits;
 
@@ -57,8 +57,7 @@ impl Backups {
 
             // Otherwise the recording does this.
             if !is_recording && clock::now() >= next_pruning {
-                let pruned = pruning::prune_changes(&self.settings, &member.origin, self.now()).await;
-                self.report(Job::Pruning, pruned.as_ref().err());
+                self.prune_changes().await;
                 next_pruning = clock::now() + limits::SEGMENT_PRUNE_INTERVAL;
             }
             clock::sleep(pause.min(limits::BACKUP_SCHEDULE_CHECK)).await;

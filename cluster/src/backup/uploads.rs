@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 
 use anyhow::{Context, Result, ensure};
 use futures::future::join_all;
-use pintle_backup::name::{BackupName, Kind};
+use pintle_backup::name::BackupName;
 use pintle_backup::{Bucket, Target};
 use pintle_base::clock;
 
@@ -152,10 +152,9 @@ impl Backups {
         };
 
         // Before the bucket is listed, which may miss an upload that ends meanwhile.
+        let is_saving = self.saves_in_progress.load(Ordering::SeqCst) > 0 && self.is_reconciled.load(Ordering::Relaxed);
         let queued = self.pending.borrow().clone();
-        let is_saving = self.manual_saves.load(Ordering::SeqCst) > 0 && self.is_reconciled.load(Ordering::Relaxed);
-        let is_manual = |name: &FileName| matches!(name, FileName::Backup(backup) if backup.kind == Kind::Manual);
-        local.retain(|(name, _)| !(queued.contains(name) || (is_saving && is_manual(name))));
+        local.retain(|(name, _)| !(queued.contains(name) || (is_saving && name.is_backup())));
 
         let uploaded = listing::files(&Target::S3(Box::new(bucket.clone()))).await?;
         let missing = plan::missing_uploads(&local, &uploaded, &self.origin(), self.now(), self.settings.retention());

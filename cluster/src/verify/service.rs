@@ -197,6 +197,12 @@ impl Verifier {
             bail!("{damage}");
         }
         proof.warnings.extend(repaired);
+        let errors = self.backups.state().borrow().errors.clone();
+        if [Job::Upload, Job::ChangeUpload].iter().any(|job| errors.contains_key(job.name())) {
+            proof
+                .warnings
+                .push("uploads fail, so the bucket may lack the latest changes; see `pintle status`".to_owned());
+        }
         Ok(proof)
     }
 

@@ -11,7 +11,7 @@ use pintle_store::snapshot::STATE_DIR;
 use serde::{Deserialize, Serialize};
 
 use super::objects::{self, Keys, Reconciled, Report};
-use crate::backup::catalogue::{Caveat, Moment};
+use crate::backup::catalogue::{Caveat, Interval, Moment};
 use crate::blocking::blocking;
 use crate::data_dir::Scratch;
 use crate::member;
@@ -67,7 +67,13 @@ pub async fn restore(recovery: &mut Recovery<'_>, wanted: &Wanted, scratch: &Scr
 
     // A real restore accepts this with a warning, because it is the best that is left.
     if matches!(wanted, Wanted::Moment(Moment::Latest)) {
-        let plan = recovery.copies.catalogue(recovery.cluster).plan(Moment::Latest, recovery.history);
+        let catalogue = recovery.copies.catalogue(recovery.cluster);
+        let is_span = |it: &&Interval| it.history == recovered.point.history && it.from < it.to && !it.is_estimated;
+        if catalogue.intervals().iter().filter(is_span).count() > 1 {
+            warnings.push("some earlier moments cannot be restored; `pintle backup list` shows the gaps".to_owned());
+        }
+
+        let plan = catalogue.plan(Moment::Latest, recovery.history);
         ensure!(
             !plan.is_ok_and(|plan| plan.caveat == Some(Caveat::LaterChangesLost)),
             "a restore ends at {time:.0}, because later changes are missing or damaged; take a new backup"

@@ -10,7 +10,7 @@ use tokio::signal::unix::{SignalKind, signal};
 ///
 /// Not for servers and agents, which must survive a broken log pipe.
 pub fn restore_sigpipe() {
-    // SAFETY: called before any thread is started; the default action needs no handler.
+    // SAFETY: the default action has no handler that could run.
     #[allow(unsafe_code)]
     let restored = unsafe { nix::sys::signal::signal(Signal::SIGPIPE, SigHandler::SigDfl) };
     if let Err(error) = restored {

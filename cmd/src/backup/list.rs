@@ -31,7 +31,9 @@ pub(super) async fn of_source(location: &str, reading: &SourceArgs) -> Result<Li
     progress.clear();
 
     let errors = errors.iter().map(|error| format!("{error:#}")).collect();
-    Ok(recover::listing(copies, errors, secret).await)
+    let listing = recover::listing(copies, errors, secret).await;
+    pintle_common::signals::restore_sigpipe();
+    Ok(listing)
 }
 
 pub(super) fn print(listing: &Listing, output: Format) -> Result<()> {

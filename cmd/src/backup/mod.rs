@@ -3,6 +3,7 @@
 pub(crate) mod command;
 mod config;
 mod list;
+pub(crate) mod scratch;
 pub(crate) mod source;
 mod verify;
 

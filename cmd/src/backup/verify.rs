@@ -1,6 +1,6 @@
 //! `pintle backup verify`: a test restore on this machine, or by a server.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use jiff::Timestamp;
 use pintle_cluster::backup::copies::{Damage, DamageKind};
 use pintle_cluster::data_dir::Scratch;
@@ -10,11 +10,11 @@ use pintle_cluster::verify::{child, service};
 use pintle_common::exit::{self, Exit};
 use pintle_common::output::plain;
 use pintle_common::progress::{Output, Progress};
+use pintle_common::signals;
 use serde_json::json;
-use tokio::signal::unix::{SignalKind, signal};
 
-use super::BackupConfig;
 use super::source::{Request, SourceArgs};
+use super::{BackupConfig, scratch};
 use crate::access::AccessArgs;
 use crate::admin::Admin;
 use crate::restore::moment;
@@ -45,35 +45,13 @@ pub(crate) async fn run(args: VerifyArgs) -> Result<()> {
     }
     let Some(location) = &args.source else { return ask_server(&args).await };
 
-    let mut interrupt = signal(SignalKind::interrupt()).context("listen for SIGINT")?;
-    let mut terminate = signal(SignalKind::terminate()).context("listen for SIGTERM")?;
-    let hangup = hangup()?;
-    // The temporary files are not encrypted, so a signal removes them too.
-    let scratch = Scratch::temporary()?;
-    let code = tokio::select! {
-        verified = verify(location, &args, &scratch) => return verified,
-        _ = interrupt.recv() => 130,
-        _ = terminate.recv() => 143,
-        () = hangup => 129,
-    };
-    drop(scratch);
-    pintle_base::process::exit(code)
-}
-
-/// Completes at SIGHUP, unless that is ignored, as under `nohup`.
-fn hangup() -> Result<impl Future<Output = ()>> {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
-    // SIGHUP is the signal 1, and so the lowest bit.
-    let is_ignored = ignored.is_some_and(|mask| mask & 1 != 0);
-
-    let listener = if is_ignored { None } else { Some(signal(SignalKind::hangup()).context("listen for SIGHUP")?) };
-    Ok(async move {
-        match listener {
-            Some(mut listener) => listener.recv().await.unwrap_or_default(),
-            None => std::future::pending().await,
-        }
-    })
+    let mut lines = Vec::new();
+    let work = async |scratch: &Scratch| verify(location, &args, scratch, &mut lines).await;
+    let verified = scratch::run_in(Scratch::temporary()?, work).await;
+    for line in lines {
+        println!("{}", plain(&line));
+    }
+    verified
 }
 
 async fn ask_server(args: &VerifyArgs) -> Result<()> {
@@ -90,11 +68,15 @@ async fn ask_server(args: &VerifyArgs) -> Result<()> {
     let proof: Proof = progress.during(&step, admin.job(service::ROUTE, &json!({}))).await?;
     progress.done(step, &format!("{} keys", proof.keys));
     print_warnings(&proof, &progress);
-    print_proof(&proof.backup, &proof);
+    signals::restore_sigpipe();
+    for line in describe(&proof.backup, &proof) {
+        println!("{}", plain(&line));
+    }
     Ok(())
 }
 
-async fn verify(location: &str, args: &VerifyArgs, scratch: &Scratch) -> Result<()> {
+/// Adds its output to `lines`.
+async fn verify(location: &str, args: &VerifyArgs, scratch: &Scratch, lines: &mut Vec<String>) -> Result<()> {
     let source = args.reading.source(location)?;
     let secret = args.reading.secret(&ServerConfig::default().pki_dir)?;
     let progress = Progress::new(Output::Text);
@@ -118,7 +100,7 @@ async fn verify(location: &str, args: &VerifyArgs, scratch: &Scratch) -> Result<
         recovery.copies.damage().iter().filter(|it| it.kind != DamageKind::Missing).collect();
     for Damage { name, location, kind, reason } in &unreadable {
         let verdict = if kind.is_proven() { "damaged" } else { "not checked" };
-        println!("{}", plain(&format!("{verdict}: {name} in {location}: {reason}")));
+        lines.push(format!("{verdict}: {name} in {location}: {reason}"));
     }
 
     let proof = restored?;
@@ -133,7 +115,7 @@ async fn verify(location: &str, args: &VerifyArgs, scratch: &Scratch) -> Result<
     if let Some(first) = unreadable.first() {
         bail!("the state of {:.0} can be restored, but not all files were checked: {first}", proof.time);
     }
-    print_proof(source.file.as_deref().unwrap_or(&proof.backup), &proof);
+    lines.extend(describe(source.file.as_deref().unwrap_or(&proof.backup), &proof));
     Ok(())
 }
 
@@ -143,11 +125,11 @@ fn print_warnings(proof: &Proof, progress: &Progress) {
     }
 }
 
-fn print_proof(name: &str, proof: &Proof) {
+fn describe(name: &str, proof: &Proof) -> [String; 2] {
     let Proof { server, taken, version, time, keys, .. } = proof;
-    println!("{}", plain(&format!("{name} is intact: taken by server {server} at {taken:.0}, with pintle {version}")));
-    match proof.objects {
-        Some(objects) => println!("The state of {time:.0} was restored as a test: {keys} keys, {objects} objects."),
-        None => println!("The state of {time:.0} was restored as a test: {keys} keys."),
-    }
+    let objects = proof.objects.map(|objects| format!(", {objects} objects")).unwrap_or_default();
+    [
+        format!("{name} is intact: taken by server {server} at {taken:.0}, with pintle {version}"),
+        format!("The state of {time:.0} was restored as a test: {keys} keys{objects}."),
+    ]
 }

@@ -12,6 +12,7 @@ use pintle_common::exit::{self, Exit};
 use pintle_common::progress::{Output, Progress};
 
 use super::moment;
+use crate::backup::scratch;
 use crate::backup::source::{self, Request, SourceArgs};
 use crate::server::ServerConfig;
 
@@ -28,18 +29,32 @@ pub(crate) struct ExportArgs {
     reading: SourceArgs,
 }
 
-pub(crate) async fn run(ExportArgs { source, file, to, reading }: ExportArgs) -> Result<()> {
+pub(crate) async fn run(args: ExportArgs) -> Result<()> {
+    let file = &args.file;
     if file.exists() {
         return Err(exit::with(Exit::Conflict, format!("{} exists; choose another name", file.display())));
     }
-    let (source, secret) = (reading.source(&source)?, reading.secret(&ServerConfig::default().pki_dir)?);
+
     // Beside the file, so that it appears by a rename.
-    let scratch = Scratch::new(file.with_file_name(format!(".pintle-export-{}", pintle_base::rng::uuid())))?;
+    let directory = Scratch::new(file.with_file_name(format!(".pintle-export-{}", pintle_base::rng::uuid())))?;
+    scratch::run_in(directory, async |scratch| export(&args, scratch).await).await?;
+    println!(
+        "Wrote {0}. On each member, run this with its flags:\n  \
+         pintle store snapshot restore {0} --bump-revision=1000000000 --mark-compacted",
+        file.display()
+    );
+    Ok(())
+}
+
+async fn export(args: &ExportArgs, scratch: &Scratch) -> Result<()> {
+    let ExportArgs { source, file, to, reading } = args;
+    let source = reading.source(source)?;
+    let secret = reading.secret(&ServerConfig::default().pki_dir)?;
     let progress = Progress::new(Output::Text);
 
-    let named = source.fetch_file(&scratch, &progress).await?;
-    let request = Request { source: &source, file: named, other_targets: Vec::new(), to, secret };
-    let (mut recovery, wanted) = reading.open(request, &scratch, &progress).await?;
+    let named = source.fetch_file(scratch, &progress).await?;
+    let request = Request { source: &source, file: named, other_targets: Vec::new(), to: *to, secret };
+    let (mut recovery, wanted) = reading.open(request, scratch, &progress).await?;
     let recovered = recovery.recover(&wanted).await?;
     source::print_warnings(&recovery, &recovered, &progress);
 
@@ -47,13 +62,7 @@ pub(crate) async fn run(ExportArgs { source, file, to, reading }: ExportArgs) ->
     let publish = || {
         fs::set_permissions(&snapshot, Permissions::from_mode(0o600))?;
         File::open(&snapshot)?.sync_all()?;
-        fs::rename(&snapshot, &file)
+        fs::rename(&snapshot, file)
     };
-    publish().with_context(|| format!("write {}", file.display()))?;
-    println!(
-        "Wrote {0}. On each member, run this with its flags:\n  \
-         pintle store snapshot restore {0} --bump-revision=1000000000 --mark-compacted",
-        file.display()
-    );
-    Ok(())
+    publish().with_context(|| format!("write {}", file.display()))
 }

@@ -195,3 +195,24 @@ fn start_proxy(target: u16) -> u16 {
     });
     port
 }
+
+#[test]
+fn export_outlasts_a_broken_connection_and_removes_its_files_when_stopped() {
+    let servers = Servers::new();
+    let bucket = TcpListener::bind("127.0.0.1:0").expect("bind");
+    bucket.set_nonblocking(true).expect("nonblocking");
+    servers.write("secret", &servers.run("backup secret --new").ok());
+    servers.write("credentials", "AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b\n");
+
+    let endpoint = format!("http://{}", bucket.local_addr().expect("address"));
+    let flags = format!("--secret-file secret --s3-credentials-file credentials --s3-endpoint {endpoint}");
+    servers.spawn_with('E', &pintle(), &format!("backup export s3://bucket/store out.db {flags}"));
+    let mut connections = Vec::new();
+    servers.until("the export connects", || bucket.accept().map(|connection| connections.push(connection)).is_ok());
+    servers.shell("ls -d .pintle-export-*").ok();
+
+    // A write to a TLS connection that the bucket has reset raises this signal.
+    servers.shell(&format!("kill -PIPE {}", servers.pid('E'))).ok();
+    servers.stop("E");
+    servers.shell("ls -d .pintle-export-*").fails();
+}
