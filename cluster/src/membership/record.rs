@@ -79,13 +79,24 @@ pub(super) fn merge(name: &str, configured: &[MemberConfig], recorded: &[MemberC
     configured.iter().chain(recorded.iter().filter(is_new)).cloned().collect()
 }
 
-/// Marks `data_dir`, whose data is about to be replaced, as later than any in which the server `name` has taken part.
-/// Blocks.
+/// Marks the empty `data_dir` as later than any in which the server `name` has taken part. Blocks.
 pub fn begin_generation(pki_dir: &Path, name: &str, data_dir: &Path) -> Result<()> {
     let Ok(Some(record)) = read(pki_dir, name) else { return Ok(()) };
+    write_generation(data_dir, record.generation.saturating_add(1))
+}
+
+/// Marks `data_dir` as current, for a restore. The data that it replaces stays usable, since that is another history.
+/// Blocks.
+pub fn keep_generation(pki_dir: &Path, name: &str, data_dir: &Path) -> Result<()> {
+    match read(pki_dir, name) {
+        Ok(Some(record)) if record.generation > 0 => write_generation(data_dir, record.generation),
+        _ => Ok(()),
+    }
+}
+
+fn write_generation(data_dir: &Path, generation: u64) -> Result<()> {
     let path = data_dir.join(GENERATION_FILE);
-    let next = record.generation.saturating_add(1);
-    durable::replace(&path, format!("{next}\n").as_bytes()).with_context(|| format!("write {}", path.display()))
+    durable::replace(&path, format!("{generation}\n").as_bytes()).with_context(|| format!("write {}", path.display()))
 }
 
 /// Refuses data that the server has since replaced, as on a disk that was not mounted when it rejoined. It would have

@@ -419,7 +419,7 @@ impl<'a> Destination<'a> {
     fn write_files(&self, setup: &Setup) -> Result<()> {
         let Setup { config, keys, bundle } = setup;
         let directory = std::path::absolute(&self.machine.directory)?;
-        record::begin_generation(&config.pki_dir, &config.name, &self.data_dir)?;
+        record::keep_generation(&config.pki_dir, &config.name, &self.data_dir)?;
         if let Some(bundle) = bundle {
             if self.has_new_keys() {
                 new_keys::install(keys, &config.pki_dir)?;
