@@ -49,6 +49,8 @@ pub(super) struct Base {
 pub(super) struct Source {
     server: String,
     revision: i64,
+    /// The revision of its revocations, which is later if recorded changes were replayed for them.
+    revoked_revision: i64,
     history: Option<u64>,
     /// The time of the last file of that history.
     last_written: Timestamp,
@@ -86,7 +88,7 @@ impl NewestKeys {
     /// Whether anything but the restored backup itself has told of keys and revocations.
     pub fn knows_more_than_base(&self) -> bool {
         let base_revision = self.base.as_ref().map(|base| base.revision);
-        self.sources.iter().any(|source| Some(source.revision) != base_revision)
+        self.sources.iter().any(|source| Some(source.revoked_revision) != base_revision)
     }
 }
 
@@ -111,6 +113,7 @@ impl Recovery<'_> {
                 last_written: ends.get(&name.origin.history).copied().unwrap_or(name.time),
                 server: name.origin.server,
                 revision: name.revision,
+                revoked_revision: name.revision,
                 record,
                 counts_only_revocations: is_rival,
             });
@@ -204,6 +207,7 @@ impl Recovery<'_> {
             last_written: found.point.time,
             server: found.base.name.origin.server,
             revision: found.base.revision,
+            revoked_revision: found.point.revision,
             record,
             counts_only_revocations: false,
         }))

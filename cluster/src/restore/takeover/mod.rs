@@ -122,7 +122,11 @@ impl OldCluster {
         }
         progress.during(&step, self.expect_silence(silence, progress)).await?;
 
-        progress.done(step, &format!("none responds at {} addresses", self.addresses().len()));
+        let summary = match self.addresses().len() {
+            0 => "none writes backup files".to_owned(),
+            count => format!("none responds at {count} addresses"),
+        };
+        progress.done(step, &summary);
         if !survey.unreachable.is_empty() {
             progress.note(&plain(&format!(
                 "warning: {} cannot be reached. If a server is still installed there, keep it stopped until it joins \
