@@ -71,6 +71,8 @@ pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Drain timeout of a graceful shutdown, after which connections are dropped. It is shorter than the process's shutdown
 /// timeout for requests.
 pub const DRAIN: Duration = Duration::from_secs(3);
+/// How long a stopping server waits for the first request of a new connection, in order to refuse it with 429.
+pub(crate) const NEW_CONNECTION_GRACE: Duration = Duration::from_secs(2);
 
 /// Connections at once; each costs a task and TLS state (about 50 KiB).
 pub const CONNECTIONS: usize = 10_000;

@@ -231,8 +231,8 @@ impl ApiServer {
         deadlines: edge::Deadlines,
         listener: TcpListener,
         tls: edge::Tls,
+        stop: tokio_util::sync::CancellationToken,
     ) -> io::Result<()> {
-        let stop = self.handler.stop.clone();
         edge::serve_within(deadlines, Arc::clone(&self.handler), listener, tls, stop).await
     }
 

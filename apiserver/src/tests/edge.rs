@@ -13,10 +13,11 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use pintle_api::status::Status;
 use pintle_base::clock;
 use serde_json::Value;
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use tokio_util::sync::CancellationToken;
 
 use super::{DEADLINE, admin, harness, server_with, tls};
 use crate::endpoints::edge::Deadlines;
@@ -40,6 +41,7 @@ impl Authenticate for Everybody {
 pub(super) struct Edge {
     address: SocketAddr,
     tls: pintle_raft::Tls,
+    stop: CancellationToken,
 }
 
 fn serve(deadlines: Deadlines) -> Edge {
@@ -53,10 +55,12 @@ pub(super) fn serve_with(hooks: Hooks, deadlines: Deadlines) -> Edge {
     let address = listener.local_addr().expect("address");
     let listening = crate::endpoints::edge::Tls { server: tls.server.clone(), clients: None };
     let _entered = harness.runtime.enter();
+    let stop = CancellationToken::new();
+    let stopped = stop.clone();
     harness.group.spawn("edge", async move {
-        let _ = server.serve_within(deadlines, listener, listening).await;
+        let _ = server.serve_within(deadlines, listener, listening, stopped).await;
     });
-    Edge { address, tls }
+    Edge { address, tls, stop }
 }
 
 impl Edge {
@@ -101,6 +105,24 @@ fn connection_without_request_is_closed() {
             let _ = silent.read_to_end(&mut heard).await;
         });
     }
+}
+
+#[test]
+fn first_request_at_a_stopping_server_is_told_to_retry() {
+    let edge = serve(Deadlines { new_connection: DEADLINE, ..Deadlines::default() });
+    run(async {
+        let mut connection = edge.connect(b"http/1.1").await;
+        edge.stop.cancel();
+        while TcpStream::connect(edge.address).await.is_ok() {
+            tokio::task::yield_now().await;
+        }
+
+        let request = "POST /api/v1/namespaces HTTP/1.1\r\nhost: a\r\ncontent-length: 2\r\n\r\n{}";
+        connection.write_all(request.as_bytes()).await.expect("sent");
+        let mut response = String::new();
+        connection.read_to_string(&mut response).await.expect("the server closes it");
+        assert!(response.starts_with("HTTP/1.1 429") && response.contains("retry-after: 1"), "{response}");
+    });
 }
 
 #[test]

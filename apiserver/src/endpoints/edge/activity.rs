@@ -17,6 +17,8 @@ pub(super) struct Activity {
     state: Mutex<State>,
     /// Notified when the last request ends.
     rested: Notify,
+    /// Notified when the first request begins.
+    begun: Notify,
 }
 
 struct State {
@@ -31,14 +33,27 @@ pub(super) struct InFlight(Arc<Activity>);
 
 impl Activity {
     pub fn new() -> Self {
-        Self { state: Mutex::new(State { in_flight: 0, begun: false, since: clock::now() }), rested: Notify::new() }
+        Self {
+            state: Mutex::new(State { in_flight: 0, begun: false, since: clock::now() }),
+            rested: Notify::new(),
+            begun: Notify::new(),
+        }
     }
 
     pub fn begin(self: &Arc<Self>) -> InFlight {
         let mut state = self.state.lock();
         state.in_flight += 1;
-        state.begun = true;
+        if !std::mem::replace(&mut state.begun, true) {
+            self.begun.notify_one();
+        }
         InFlight(Arc::clone(self))
+    }
+
+    /// Waits until the first request has begun.
+    pub async fn first_request(&self) {
+        while !self.state.lock().begun {
+            self.begun.notified().await;
+        }
     }
 
     /// Restarts the idle timer.

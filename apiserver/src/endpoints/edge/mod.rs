@@ -17,12 +17,13 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
 use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
+use pintle_api::status::Status;
 use pintle_base::clock;
 use pintle_base::current::Current;
 use tokio::net::{TcpListener, TcpStream};
@@ -35,6 +36,7 @@ use crate::auth::authn::x509;
 use crate::endpoints::flow_control::node_queue::Admitted;
 use crate::endpoints::handlers::Handler;
 use crate::limits;
+use crate::protocol::negotiate;
 use crate::protocol::response_body::MustBeRead;
 use crate::types::{Body, PeerAddr, PeerCerts, Request, Response};
 use activity::Activity;
@@ -66,6 +68,8 @@ pub(crate) struct Deadlines {
     pub first_request: Duration,
     pub idle: Duration,
     pub send: Duration,
+    /// How long a stopping server waits for the first request of a connection.
+    pub new_connection: Duration,
     pub drain: Duration,
 }
 
@@ -76,6 +80,7 @@ impl Default for Deadlines {
             first_request: limits::FIRST_REQUEST_DEADLINE,
             idle: limits::IDLE_DEADLINE,
             send: limits::SEND_TIMEOUT,
+            new_connection: limits::NEW_CONNECTION_GRACE,
             drain: limits::DRAIN,
         }
     }
@@ -171,9 +176,14 @@ impl Connection {
         // Unboxed, the TLS state would take up space in this future several times, for the life of the connection.
         let accept = Box::pin(acceptor.accept(stream)).map(|accepted| accepted.map(Box::new));
         let handshake = clock::timeout(self.deadlines.handshake, handshakes::run(accept));
+        // A client that has just connected may have sent its request already, and could not tell whether to repeat it.
+        let mut grace_ends = pin!(async {
+            self.stop.cancelled().await;
+            clock::sleep(self.deadlines.new_connection).await;
+        });
         let shaken = tokio::select! {
             biased;
-            () = self.stop.cancelled() => return,
+            () = grace_ends.as_mut() => return,
             shaken = handshake => shaken,
         };
         let stream = match shaken {
@@ -204,11 +214,16 @@ impl Connection {
         let mut stalled = pin!(progress.stalled_for(self.deadlines.send));
         let (handler, address, counted) = (Arc::clone(&self.handler), self.address, Arc::clone(&activity));
         let admitted = Arc::new(Admitted::default());
+        let stop = self.stop.clone();
         let service = service_fn(move |request: http::Request<Incoming>| {
+            let is_too_late = stop.is_cancelled();
             let (handler, in_flight, tracker) = (Arc::clone(&handler), counted.begin(), Arc::clone(&tracker));
             let (certs, admitted) = (certs.clone().map(|certs| (certs, known.clone())), Arc::clone(&admitted));
             async move {
                 let mut request: Request = request.map(Body::new);
+                if is_too_late {
+                    return Ok(in_flight.until_end_of(Box::pin(refuse_while_stopping(request)).await));
+                }
                 request.extensions_mut().insert(PeerAddr(address));
                 if let Some((certs, known)) = certs {
                     request.extensions_mut().insert(certs);
@@ -240,7 +255,8 @@ impl Connection {
                     return;
                 }
                 () = stalled.as_mut() => return tracing::info!(peer = %self.address, "closed a connection: its client has stopped reading"),
-                () = self.stop.cancelled(), if !ending => (),
+                () = self.stop.cancelled().then(|()| activity.first_request()), if !ending => (),
+                () = grace_ends.as_mut(), if !ending => (),
                 () = activity.silent_for(first, idle) => if ending { return },
             }
             // Send GOAWAY, or accept no request after the current one. A client that stays idle after that is dropped.
@@ -249,6 +265,19 @@ impl Connection {
             ending = true;
         }
     }
+}
+
+/// Tells the client to repeat its request, which has had no effect. Unread data would reset the connection.
+async fn refuse_while_stopping(request: Request) -> Response {
+    let mut body = request.into_body().into_data_stream();
+    let mut bytes = 0;
+    while let Some(Ok(piece)) = body.next().await {
+        bytes += piece.len();
+        if bytes > limits::BODY_DRAIN_BYTES {
+            break;
+        }
+    }
+    negotiate::status_response(&Status::too_many_requests("The apiserver is shutting down, please try again later.", 1))
 }
 
 async fn handle_in_turn(handler: Arc<Handler>, admitted: &Admitted, request: Request) -> Response {
