@@ -20,6 +20,7 @@ pid=/run/$unit.pid role=${unit#pintle-}
 case $1 in
 show) printf 'LoadState=loaded\nNRestarts=0\nMainPID=%s\n' "$(cat "$pid" 2> /dev/null || echo 0)" ;;
 is-enabled) test -e "$pid" ;;
+is-failed) false ;;
 enable) pintle "$role" --config "/etc/pintle/$role.yaml" > "/run/$unit.log" 2>&1 < /dev/null & echo $! > "$pid" ;;
 disable) if [ -e "$pid" ]; then kill "$(cat "$pid")"; tail -s 0.1 --pid "$(cat "$pid")" -f /dev/null; rm "$pid"; fi ;;
 esac

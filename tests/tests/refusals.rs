@@ -43,6 +43,16 @@ fn changed(cluster: &Cluster, changes: &[(&str, &str)]) -> PathBuf {
     cluster.file("changed.yaml", text.join("\n").as_bytes())
 }
 
+/// A copy of the cluster's keys, without the records by which a server on an empty disk would found nothing.
+fn bare_keys(cluster: &Cluster) -> String {
+    let copy = cluster.path("bare-pki");
+    std::fs::create_dir(&copy).expect("mkdir");
+    for name in ["ca.crt", "ca.key", "sa.key"] {
+        std::fs::copy(cluster.path("pki").join(name), copy.join(name)).expect("copy");
+    }
+    copy.display().to_string()
+}
+
 /// Asserts that the command failed with a one-line error that contains `what` and is not a panic.
 #[track_caller]
 fn says(ran: Ran, what: &str) {
@@ -62,10 +72,11 @@ fn a_server_refuses_what_is_not_its_own() {
 
     let fresh = cluster.path("fresh").display().to_string();
     says(configured(&cluster, &[("data-dir", &fresh)]), "is another server running?");
+    let pki = bare_keys(&cluster);
     for (kind, setting) in [("client", "listen-client"), ("peer", "listen-peer")] {
         let taken = cluster.state()["servers"][0][kind].as_str().expect("an address").to_owned();
         let why = format!("listen on {taken}: is another server running?");
-        says(server(&cluster, &[("data-dir", &fresh), (setting, &taken)]), &why);
+        says(server(&cluster, &[("pki-dir", &pki), ("data-dir", &fresh), (setting, &taken)]), &why);
     }
 
     other.pintle(&["cluster", "kill", "s1"]).ok();
@@ -88,7 +99,7 @@ fn a_server_of_another_cluster_disturbs_nobody() {
     };
     let before = terms();
     let free = format!("127.0.0.1:{}", pintle_tests::free_ports(1)[0]);
-    let (pki, data) = (other.path("pki").display().to_string(), other.path("stranger").display().to_string());
+    let (pki, data) = (bare_keys(&other), other.path("stranger").display().to_string());
     let file = changed(
         &cluster,
         &[
