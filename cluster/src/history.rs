@@ -133,9 +133,9 @@ pub async fn is_foreign(parts: &Parts, name: &str) -> bool {
     matches!(probed.standing(own.as_ref(), Some(refusal)), Standing::Foreign(_))
 }
 
-/// Gives the error with which Raft has ended a server the next step of a server, if another history is the cause.
-/// Raft's own advice is for a standalone store.
-pub fn advise(mut error: anyhow::Error) -> anyhow::Error {
+/// Tells a server to join if Raft has stopped it because its peers belong to another history. Raft's own message has
+/// the steps for a standalone store.
+pub fn with_join_advice(mut error: anyhow::Error) -> anyhow::Error {
     if let Some(permanent) = error.downcast_mut::<Permanent>()
         && permanent.message.contains(RAFT_REFUSAL)
     {
@@ -195,7 +195,7 @@ mod tests {
     fn server_that_a_restore_has_left_behind_is_told_to_join() {
         let advice = |message: &str| {
             let exit = pintle_common::exit::Exit::Failure;
-            advise(Permanent { exit, message: message.to_owned() }.into()).to_string()
+            with_join_advice(Permanent { exit, message: message.to_owned() }.into()).to_string()
         };
         let text = advice("others belong to another history; move the directory");
         assert!(text.starts_with("others belong to another history; ") && text.contains("--join"), "{text}");

@@ -104,7 +104,7 @@ fn write_generation(data_dir: &Path, generation: u64) -> Result<()> {
 pub fn refuse_earlier_generation(settings: &Settings) -> Result<()> {
     let Settings { pki_dir, data_dir, me, .. } = settings;
     let Ok(Some(record)) = read(pki_dir, &me.name) else { return Ok(()) };
-    if record.id != me.id || generation(data_dir)? >= record.generation {
+    if record.id != me.id || record.generation == 0 || generation(data_dir)? >= record.generation {
         return Ok(());
     }
 
@@ -123,8 +123,13 @@ fn generation(data_dir: &Path) -> Result<u64> {
     match std::fs::read(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
         Err(error) => Err(error).with_context(|| format!("read {}", path.display())),
-        // A damaged one proves nothing about the data.
-        Ok(content) => Ok(String::from_utf8_lossy(&content).trim().parse().unwrap_or(0)),
+        Ok(content) => String::from_utf8_lossy(&content).trim().parse().with_context(|| {
+            format!(
+                "{} is damaged; if the server last ran on this directory, write the generation from member-NAME.json \
+                 in pki-dir into it",
+                path.display()
+            )
+        }),
     }
 }
 
@@ -210,5 +215,16 @@ mod tests {
 
         let rejoined = [member("a", 9, "new"), b];
         assert_eq!(current_members(dir.path(), "a", &rejoined), rejoined);
+    }
+
+    #[test]
+    fn damaged_generation_is_an_error_and_not_the_first_one() {
+        let dir = tempfile::tempdir().expect("tempdir");
+        assert_eq!(generation(dir.path()).expect("absent"), 0);
+        write_generation(dir.path(), 3).expect("written");
+        assert_eq!(generation(dir.path()).expect("intact"), 3);
+
+        std::fs::write(dir.path().join(GENERATION_FILE), "3x").expect("write");
+        assert!(generation(dir.path()).expect_err("damaged").to_string().contains("is damaged"));
     }
 }

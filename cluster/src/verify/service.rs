@@ -123,8 +123,11 @@ impl Verifier {
         let began = clock::now();
         self.update(|record| record.begin(Timestamp::now())).await;
 
-        // The restore of the latest state would not miss older files. A bucket that cannot be listed fails it anyway.
-        let vanished = self.backups.replace_vanished().await.unwrap_or_default();
+        // The restore of the latest state would not miss older files.
+        let vanished = match self.backups.replace_vanished().await {
+            Ok(warning) => warning,
+            Err(error) => Some(format!("files may have vanished from the bucket unnoticed: {error:#}")),
+        };
         let result = match self.run_child().await {
             Ok(Some(outcome)) => self.judge(outcome, vanished).await,
             Ok(None) => bail!("the verification was interrupted; run it again"),

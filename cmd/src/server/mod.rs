@@ -266,14 +266,14 @@ async fn run_member(
         vec![front]
     ));
     let served = tokio::select! {
-        ended = &mut end => return ended.map_err(pintle_cluster::history::advise),
+        ended = &mut end => return ended.map_err(pintle_cluster::history::with_join_advice),
         () = server.stopping() => Ok(()),
         served = serve => served,
     };
     if served.is_err() {
         server.token().cancel();
     }
-    served.and(end.await.map_err(pintle_cluster::history::advise))
+    served.and(end.await.map_err(pintle_cluster::history::with_join_advice))
 }
 
 /// Starts everything that runs on top of the API server.

@@ -10,6 +10,9 @@ use super::{BINARY, dpkg, files, limits, state};
 use crate::VERSION;
 use crate::install::systemd;
 
+/// What Linux appends to the path of a running binary whose file was replaced.
+const DELETED: &str = " (deleted)";
+
 /// Who replaces the binary of a process.
 #[derive(Debug, PartialEq, Eq)]
 enum Owner {
@@ -24,7 +27,7 @@ enum Owner {
 fn owner(unit: &str) -> Result<Owner> {
     let executable = std::env::current_exe().context("find this process's binary")?;
     let executable = executable.to_string_lossy();
-    let executable = executable.trim_end_matches(" (deleted)");
+    let executable = executable.trim_end_matches(DELETED);
 
     let by_hand = |reason: String| Ok(Owner::Operator(format!("{reason}; replace its binary and restart it by hand")));
     if executable != BINARY {
@@ -77,7 +80,7 @@ pub(super) fn observe(unit: &str, build: &Build) -> Result<Local> {
 }
 
 fn is_replaced() -> bool {
-    std::env::current_exe().is_ok_and(|path| path.to_string_lossy().ends_with(" (deleted)"))
+    std::env::current_exe().is_ok_and(|path| path.to_string_lossy().ends_with(DELETED))
 }
 
 /// The version of the binary on disk; `None` if that does not run.
