@@ -80,6 +80,7 @@ pub mod modules {
                 ctx,
                 Arc::new(Issuer::new(&ctx.config.service_accounts).map_err(BuildError::Keys)?),
                 Default::default(),
+                Default::default(),
             )
         }
 

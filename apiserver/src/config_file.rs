@@ -31,6 +31,12 @@ pub enum FileError {
     Content { path: PathBuf, why: String },
 }
 
+impl FileError {
+    pub(crate) fn with_causes(&self) -> String {
+        pintle_base::error::Chain(self).to_string()
+    }
+}
+
 /// A hash of a file's content, to detect changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Fingerprint([u8; 32]);

@@ -23,7 +23,7 @@
 //! | `cpu_queue` | runs CEL, schema validation and large patches beside the request threads, tenants in turn |
 //! | [`fair_queue`] | turns for tenants |
 //! | [`types`] | users, request attributes, and the traits of the hooks |
-//! | `config_file`, [`skew`], [`memory`], [`limits`] | configuration files, version skew, the memory limit, bounds |
+//! | `config_file`, `lru`, [`skew`], [`memory`], [`limits`] | configuration files, a bounded map, version skew, the memory limit, bounds |
 //!
 //! # The path of a create request
 //!
@@ -60,6 +60,7 @@ pub mod hooks;
 #[doc(hidden)]
 pub mod isolation;
 pub mod limits;
+mod lru;
 pub mod memory;
 pub mod protocol;
 pub mod registry;

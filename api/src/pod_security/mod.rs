@@ -86,6 +86,13 @@ impl Policy {
     /// Reads the policy from the labels of a namespace, and returns their errors too. Without a label everything is
     /// allowed. An invalid level means `restricted` for enforce, and `privileged` for audit and warn.
     pub fn of(namespace: &Value) -> (Self, Vec<FieldError>) {
+        let open = Standard { level: Level::Privileged, version: Version::Latest };
+        Self::with_defaults(namespace, &Self { enforce: open, audit: open, warn: open })
+    }
+
+    /// Internal. As [`Policy::of`], with `defaults` for the levels and versions that have no label.
+    #[doc(hidden)]
+    pub fn with_defaults(namespace: &Value, defaults: &Self) -> (Self, Vec<FieldError>) {
         let mut errors = Vec::new();
         let mut read = |mode: &str| {
             let level = label(namespace, mode).map(|text| {
@@ -105,14 +112,15 @@ impl Policy {
             (level, version)
         };
         let (enforce, audit, warn) = (read("enforce"), read("audit"), read("warn"));
-        let standard = |(level, version): (Option<Option<Level>>, Option<Version>), wrong: Level| Standard {
-            level: level.map_or(Level::Privileged, |level| level.unwrap_or(wrong)),
-            version: version.unwrap_or(Version::Latest),
-        };
+        let standard =
+            |(level, version): (Option<Option<Level>>, Option<Version>), default: Standard, wrong: Level| Standard {
+                level: level.map_or(default.level, |level| level.unwrap_or(wrong)),
+                version: version.unwrap_or(default.version),
+            };
         let mut policy = Self {
-            enforce: standard(enforce, Level::Restricted),
-            audit: standard(audit, Level::Privileged),
-            warn: standard(warn, Level::Privileged),
+            enforce: standard(enforce, defaults.enforce, Level::Restricted),
+            audit: standard(audit, defaults.audit, Level::Privileged),
+            warn: standard(warn, defaults.warn, Level::Privileged),
         };
         // Warn about the templates of pods that enforcement would reject.
         if let (Some(Some(level)), None) = (enforce.0, warn.0)

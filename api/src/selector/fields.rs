@@ -204,6 +204,16 @@ pub fn pointers(kind: &Kind) -> impl Iterator<Item = &'static str> + Clone {
     own(kind).iter().map(|field| field.pointer)
 }
 
+/// Internal. Splits query text for any kind into field, negation and value of each term. `None` if it is malformed.
+#[doc(hidden)]
+pub fn comparisons(text: &str) -> Option<Vec<(String, bool, String)>> {
+    let comparison = |part: &String| {
+        let (field, negated, value) = split_term(part)?;
+        Some((field.to_owned(), negated, unescape(value).ok()?))
+    };
+    split_terms(text).iter().filter(|part| !part.is_empty()).map(comparison).collect()
+}
+
 fn own(kind: &Kind) -> &'static [Selectable] {
     let own = TABLE.iter().find(|(group, of, _)| kind.is(group, of));
     own.map(|(.., fields)| *fields).unwrap_or_default()

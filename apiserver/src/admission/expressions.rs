@@ -160,7 +160,8 @@ impl Answers for Permissions<'_> {
             path: check.path.as_deref(),
             field_selector: &check.field_selector,
         };
-        let verdict = self.authorizer.decide(account.as_ref().unwrap_or(self.user), &action);
-        Decision { allowed: verdict.allowed, reason: verdict.reason, error: None }
+        let verdict =
+            self.authorizer.decide_with_labels(account.as_ref().unwrap_or(self.user), &action, &check.label_selector);
+        Decision { allowed: verdict.allowed, reason: verdict.reason, error: verdict.error }
     }
 }

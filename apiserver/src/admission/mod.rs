@@ -10,12 +10,15 @@
 //!
 //! `pintle_api` decides whether an object is well-formed; admission decides whether this cluster allows it.
 
+mod always_pull;
 mod certificates;
 mod claim_status;
 mod classes;
+mod configured;
 mod derived;
 mod devices;
 mod disabled;
+mod event_rate;
 mod expressions;
 pub(crate) mod external_ips;
 mod ingress_annotations;
@@ -28,6 +31,7 @@ pub(crate) mod node_restriction;
 mod pod_certificates;
 mod pod_defaults;
 mod pod_security;
+mod pod_security_config;
 pub(crate) mod policies;
 mod priority;
 pub(crate) mod quota;
@@ -50,6 +54,8 @@ use crate::auth::authz::{Authorizer, escalation, rbac};
 use crate::storage::lister::{Lister, name_of, text};
 use crate::types::{Admit, Extra, Operation, Review};
 #[doc(hidden)]
+pub use configured::ConfiguredPlugins;
+#[doc(hidden)]
 pub use disabled::DisabledPlugins;
 #[doc(hidden)]
 pub use pod_defaults::DefaultTolerations;
@@ -58,6 +64,7 @@ pub use pod_defaults::DefaultTolerations;
 #[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct PluginSettings {
+    pub configured: Arc<ConfiguredPlugins>,
     pub disabled: DisabledPlugins,
     pub tolerations: DefaultTolerations,
 }
@@ -72,6 +79,7 @@ pub struct Chain {
     pub(crate) versions: Arc<dyn matching::Versions>,
     pub(crate) policies: policies::Policies,
     pub(crate) webhooks: webhooks::Webhooks,
+    pub(crate) configured: Arc<ConfiguredPlugins>,
     pub(crate) disabled: DisabledPlugins,
     pub(crate) tolerations: DefaultTolerations,
 }
@@ -119,11 +127,15 @@ static STEPS: &[Row] = &[
     row("ServiceAccount", "", "pods", CREATE, Step::WaitAndChange(|chain, review| Box::pin(service_account::admit(chain, review)))),
     row("ServiceAccount", "", "pods", WRITE, Step::Validate(|chain, review| Box::pin(async move { service_account::check_secrets(chain, review).await.map(|()| Vec::new()) }))),
     row("TaintNodesByCondition", "", "nodes", CREATE, Step::Change(pod_defaults::taint_new_node)),
+    row("AlwaysPullImages", "", "pods", WRITE, Step::Change(always_pull::set_policies)),
+    row("AlwaysPullImages", "", "pods", WRITE, Step::Refuse(always_pull::check)),
     row("PodSecurity", "", "", WRITE, Step::Validate(|chain, review| Box::pin(pod_security::check(chain, review)))),
     row("Priority", "", "pods", WRITE, Step::WaitAndChange(|chain, review| Box::pin(priority::admit_pod(chain, review)))),
     row("Priority", SCHEDULING, "priorityclasses", WRITE, Step::Refuse(priority::check_class)),
     row("SystemPriorityClasses", SCHEDULING, "priorityclasses", &[Operation::Delete], Step::Refuse(priority::protect_system_class)),
     row("DefaultTolerationSeconds", "", "pods", WRITE, Step::Change(pod_defaults::tolerate_failing_node)),
+    row("EventRateLimit", "", "events", WRITE, Step::Refuse(event_rate::check)),
+    row("EventRateLimit", "events.k8s.io", "events", WRITE, Step::Refuse(event_rate::check)),
     row("DefaultStorageClass", "", CLAIMS, CREATE, Step::Change(classes::complete_claim)),
     row("StorageObjectInUseProtection", "", CLAIMS, CREATE, Step::Change(classes::protect)),
     row("StorageObjectInUseProtection", "", "persistentvolumes", CREATE, Step::Change(classes::protect)),
@@ -138,6 +150,8 @@ static STEPS: &[Row] = &[
     row("IngressHostOwnership", "networking.k8s.io", "ingresses", WRITE, Step::Validate(|chain, review| Box::pin(ingress_hosts::check(chain, review)))),
     row("IngressHostOwnership", "networking.k8s.io", "ingressclasses", WRITE, Step::Refuse(ingress_hosts::check_class)),
     row("IngressClassOptions", "networking.k8s.io", "ingressclasses", WRITE, Step::Refuse(ingress_class::check)),
+    row("IngressClassOptions", "networking.k8s.io", "ingressclasses", &[Operation::Delete], Step::Refuse(ingress_class::check_deletion)),
+    row("IngressAnnotations", "networking.k8s.io", "ingresses", WRITE, Step::Validate(|chain, review| Box::pin(ingress_annotations::check_auth_url(chain, review)))),
     row("IngressAnnotations", "networking.k8s.io", "ingresses", WRITE, Step::Validate(|chain, review| Box::pin(async { Ok(ingress_annotations::warnings(chain, review)) }))),
     row("DenyServiceExternalIPs", "", "services", WRITE, Step::Refuse(external_ips::check)),
     row("PodTopologyLabels", "", "pods", CREATE, Step::Change(pod_defaults::copy_topology_labels)),
@@ -184,7 +198,7 @@ impl Row {
 
 impl Chain {
     fn steps(&self) -> impl Iterator<Item = &'static Row> + Send {
-        STEPS.iter().filter(|row| !self.disabled.contains(row.name))
+        STEPS.iter().filter(|row| !self.disabled.contains(row.name) && !self.configured.leaves_off(row.name))
     }
 
     /// Runs the mutating steps. As upstream, they are reinvoked once if a policy or webhook changed the object, because
@@ -359,6 +373,7 @@ pub(crate) mod tests {
             versions,
             policies,
             webhooks,
+            configured: Arc::default(),
             disabled,
             tolerations,
         }
@@ -375,10 +390,11 @@ pub(crate) mod tests {
 
     #[test]
     fn each_optional_plugin_can_be_disabled() {
+        let by_default = chain(FakeLister::default()).steps().count();
         for name in disabled::OPTIONAL {
             let disabled = DisabledPlugins::parse(&[(*name).to_owned()]).unwrap();
             let chain = Chain { disabled, ..chain(FakeLister::default()) };
-            assert!(chain.steps().count() < STEPS.len(), "{name}");
+            assert!(chain.steps().count() < by_default, "{name}");
         }
         for name in ["RoleEscalation", "NodeRestriction", "serviceaccount"] {
             assert!(DisabledPlugins::parse(&[name.to_owned()]).is_err(), "{name}");

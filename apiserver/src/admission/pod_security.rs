@@ -2,7 +2,7 @@
 //!
 //! A pod that violates the `enforce` level is rejected. Violations of `warn` are returned as warnings, and those of
 //! `audit` are logged and annotated; both also apply to pod templates. Setting a new level warns about existing pods.
-//! There are no exemptions.
+//! The defaults and exemptions come from [`super::pod_security_config`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,10 +42,15 @@ pub(super) async fn check(chain: &Chain, review: &Review<'_>) -> Result<Vec<Stri
         (_, _, "") if template(group, resource).is_some() => (),
         _ => return Ok(Vec::new()),
     }
+    if let Some(exemption) = exemption(chain, review) {
+        audit::annotate("pod-security.kubernetes.io/exempt", exemption);
+        return Ok(Vec::new());
+    }
+
     let namespace = get_or_fresh(&*chain.lister, NAMESPACES, "", review.namespace).await;
     let namespace =
         namespace.ok_or_else(|| Status::internal(format!("failed to lookup namespace {:?}", review.namespace)))?;
-    let (policy, _) = Policy::of(&namespace);
+    let (policy, _) = chain.configured.pod_security.policy_of(&namespace);
     if policy.allows_everything() {
         return Ok(Vec::new());
     }
@@ -63,6 +68,23 @@ pub(super) async fn check(chain: &Chain, review: &Review<'_>) -> Result<Vec<Stri
             Ok(tree::at(&review.object, at).map(|pod| warn_and_audit(&policy, pod, review)).unwrap_or_default())
         }
     }
+}
+
+/// Returns by what a pod or a pod template is exempt.
+fn exemption(chain: &Chain, review: &Review<'_>) -> Option<&'static str> {
+    let exempt = &chain.configured.pod_security.exemptions;
+    if exempt.namespaces.contains(review.namespace) {
+        return Some("namespace");
+    }
+    if exempt.usernames.contains(&review.user.name) {
+        return Some("user");
+    }
+
+    let pod = match template(review.kind.group(), review.kind.resource()) {
+        Some(at) => tree::at(&review.object, at)?,
+        None => &review.object,
+    };
+    exempt.has_runtime_class_of(pod).then_some("runtimeClass")
 }
 
 /// Records the `audit` violations of an admitted pod, and returns its `warn` violations.
@@ -96,13 +118,28 @@ fn is_significant(review: &Review<'_>) -> bool {
 /// Validates a namespace's labels, tolerating errors that it already had. A stricter level is checked against the
 /// existing pods.
 fn check_namespace(chain: &Chain, review: &Review<'_>) -> Result<Vec<String>, Status> {
-    let (policy, errors) = Policy::of(&review.object);
-    let before = review.old.as_deref().map(Policy::of);
+    let config = &chain.configured.pod_security;
+    let name = name_of(&review.object);
+    let (policy, errors) = config.policy_of(&review.object);
+    let before = review.old.as_deref().map(|old| config.policy_of(old));
     let texts = |errors: &[pintle_api::status::FieldError]| errors.iter().map(|error| error.body()).collect::<Vec<_>>();
     let known = before.as_ref().is_some_and(|(_, old)| texts(old) == texts(&errors));
     if !errors.is_empty() && !known {
-        return Err(Status::invalid(review.kind.group(), review.kind.kind(), name_of(&review.object), &errors));
+        return Err(Status::invalid(review.kind.group(), review.kind.kind(), name, &errors));
     }
+
+    if config.exemptions.namespaces.contains(name) {
+        let is_changed = before.is_none_or(|(before, _)| before != policy);
+        if !is_changed || policy.allows_everything() || policy == config.defaults {
+            return Ok(Vec::new());
+        }
+        let Policy { enforce, audit, warn } = policy;
+        let shown = format!("enforce={enforce}, audit={audit}, warn={warn}");
+        return Ok(vec![format!(
+            "namespace {name:?} is exempt from Pod Security, and the policy ({shown}) will be ignored"
+        )]);
+    }
+
     let (new, old) = match before {
         Some((before, _)) if review.operation == Operation::Update => (policy.enforce, before.enforce),
         _ => return Ok(Vec::new()),
@@ -111,8 +148,9 @@ fn check_namespace(chain: &Chain, review: &Review<'_>) -> Result<Vec<String>, St
     if new.level == Level::Privileged || relaxed {
         return Ok(Vec::new());
     }
-    let pods = chain.lister.list(PODS, Some(name_of(&review.object)));
-    Ok(existing(pods.iter().map(|pod| &**pod).collect(), new, name_of(&review.object)))
+    let pods = chain.lister.list(PODS, Some(name));
+    let pods = pods.iter().map(|pod| &**pod).filter(|pod| !config.exemptions.has_runtime_class_of(pod));
+    Ok(existing(pods.collect(), new, name))
 }
 
 /// Returns warnings for existing pods that violate `standard`, grouped by violation.
@@ -167,6 +205,7 @@ mod tests {
 
     use serde_json::json;
 
+    use super::super::pod_security_config::PodSecurityConfig;
     use super::super::tests::{chain, creation, kind};
     use super::*;
     use crate::storage::lister::tests::FakeLister;
@@ -211,6 +250,30 @@ mod tests {
         let want = format!(r#"would violate PodSecurity "baseline:latest": {fault}"#);
         assert_eq!(said(lister(labels), ("apps", "deployments"), &deployment, None).await, Ok(vec![want]));
         assert_eq!(said(lister(json!({})), ("", "pods"), &pod("p", true), None).await, Ok(vec![]));
+    }
+
+    #[tokio::test]
+    async fn configured_default_applies_unless_labelled_or_exempt() {
+        let mut pod = pod("p", true);
+        pod["spec"]["runtimeClassName"] = "kata".into();
+        let user = UserInfo { name: "ann".into(), ..UserInfo::default() };
+        for (exemptions, labels, is_admitted) in [
+            (json!({"usernames": ["a"], "namespaces": ["kata"], "runtimeClasses": ["ann"]}), json!({}), false),
+            (json!({}), json!({"pod-security.kubernetes.io/warn": "privileged"}), false),
+            (json!({}), json!({"pod-security.kubernetes.io/enforce": "privileged"}), true),
+            (json!({"usernames": ["ann"]}), json!({}), true),
+            (json!({"namespaces": ["a"]}), json!({"pod-security.kubernetes.io/enforce": "restricted"}), true),
+            (json!({"runtimeClasses": ["kata"]}), json!({}), true),
+        ] {
+            let config = json!({"apiVersion": "pod-security.admission.config.k8s.io/v1",
+                "kind": "PodSecurityConfiguration", "defaults": {"enforce": "baseline"}, "exemptions": exemptions});
+            let mut chain = chain(lister(labels.clone()));
+            Arc::get_mut(&mut chain.configured).unwrap().pod_security =
+                PodSecurityConfig::parse(&config.to_string()).unwrap();
+
+            let result = check(&chain, &creation(kind("", "pods"), &pod, &user)).await;
+            assert_eq!(result.is_ok(), is_admitted, "{exemptions} {labels}");
+        }
     }
 
     #[tokio::test]

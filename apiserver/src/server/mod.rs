@@ -25,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 use crate::admission::PluginSettings;
 use crate::aggregation::{self, Aggregation};
 use crate::auth::authn::x509::Expiring;
+use crate::auth::authz::Authorizers;
 use crate::auth::tokens::{Issuer, KeyError};
 use crate::config::Config;
 use crate::context::Ctx;
@@ -61,15 +62,20 @@ impl ApiServer {
     /// # Errors
     /// [`BuildError`] if keys or address ranges of the configuration cannot be used.
     pub fn new(config: Config, store: Store) -> Result<Self, BuildError> {
-        Self::with_plugins(config, store, PluginSettings::default())
+        Self::with_plugins(config, store, PluginSettings::default(), Authorizers::default())
     }
 
-    /// Internal. As [`ApiServer::new`], with settings for the admission plugins.
+    /// Internal. As [`ApiServer::new`], with settings for the admission plugins and authorizers.
     #[doc(hidden)]
-    pub fn with_plugins(config: Config, store: Store, plugins: PluginSettings) -> Result<Self, BuildError> {
+    pub fn with_plugins(
+        config: Config,
+        store: Store,
+        plugins: PluginSettings,
+        authorizers: Authorizers,
+    ) -> Result<Self, BuildError> {
         let issuer = Arc::new(Issuer::new(&config.service_accounts).map_err(BuildError::Keys)?);
         let server = Self { issuer: Some(Arc::clone(&issuer)), ..Self::bare(config, store) };
-        let hooks = wiring::hooks(&server.handler.ctx, issuer, plugins)?;
+        let hooks = wiring::hooks(&server.handler.ctx, issuer, plugins, authorizers)?;
         server.handler.ctx.registry.install(hooks);
         Ok(server)
     }

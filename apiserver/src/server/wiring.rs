@@ -11,7 +11,7 @@ use crate::admission::service_allocator::{Ranges, ranges, repair};
 use crate::admission::webhooks::Webhooks;
 use crate::admission::{Chain as Admission, external_ips};
 use crate::auth::authn::Authenticator;
-use crate::auth::authz::Authorizer;
+use crate::auth::authz::{Authorizer, Authorizers};
 use crate::auth::tokens::{Issuer, KeyError};
 use crate::context::Ctx;
 use crate::hooks::Hooks;
@@ -37,11 +37,16 @@ pub enum BuildError {
 ///
 /// # Errors
 /// [`BuildError`] if the address ranges of the configuration cannot be used.
-pub(crate) fn hooks(ctx: &Arc<Ctx>, issuer: Arc<Issuer>, plugins: PluginSettings) -> Result<Hooks, BuildError> {
+pub(crate) fn hooks(
+    ctx: &Arc<Ctx>,
+    issuer: Arc<Issuer>,
+    plugins: PluginSettings,
+    authorizers: Authorizers,
+) -> Result<Hooks, BuildError> {
     let config = &ctx.config;
     let ranges = Ranges::new(&config.service_cidr, config.node_ports.clone()).map_err(BuildError::Ranges)?;
     let lister: Arc<dyn Lister> = Arc::new(CacheLister::new(Arc::clone(&ctx.cache), ctx.store.clone()));
-    let authorizer = Arc::new(Authorizer::new(Arc::clone(&lister)));
+    let authorizer = Arc::new(Authorizer::new(Arc::clone(&lister)).with_chain(authorizers));
     let authenticator = Arc::new(Authenticator {
         issuer: Arc::clone(&issuer),
         lister: Arc::clone(&lister),
@@ -62,6 +67,7 @@ pub(crate) fn hooks(ctx: &Arc<Ctx>, issuer: Arc<Issuer>, plugins: PluginSettings
         versions: Arc::new(ctx.registry.downgrade()),
         policies: Policies::new(Arc::new(ctx.registry.downgrade())),
         webhooks: Webhooks::new(webhooks.clone()),
+        configured: plugins.configured,
         disabled: plugins.disabled,
         tolerations: plugins.tolerations,
     };

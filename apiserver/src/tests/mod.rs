@@ -115,6 +115,7 @@ fn admitting() -> ApiServer {
     let lister: Arc<dyn Lister> =
         Arc::new(CacheLister::new(Arc::clone(&harness.server.ctx().cache), harness.store.clone()));
     let admission = Chain {
+        configured: Default::default(),
         authorizer: Arc::new(Authorizer::new(Arc::clone(&lister))),
         lister,
         ranges: Ranges::new("10.96.0.0/16", 30000..=32767).expect("ranges"),

@@ -90,6 +90,18 @@ pub enum Decision {
     },
 }
 
+/// Internal. The result of authorization, as in the status of a SubjectAccessReview.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Verdict {
+    pub allowed: bool,
+    /// A webhook has refused the action, so no other permission may make up for it.
+    pub denied: bool,
+    pub reason: String,
+    /// Set if an authorizer has failed.
+    pub error: Option<String>,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
     Create,

@@ -12,7 +12,7 @@ use pintle_api::status::Status;
 use serde_json::Value;
 
 use super::reinvocation::Rounds;
-use super::{Decision, DeleteOptions, Operation, PeerCerts, Request, RequestInfo, Response, UserInfo};
+use super::{Decision, DeleteOptions, Operation, PeerCerts, Request, RequestInfo, Response, UserInfo, Verdict};
 
 /// An operation on another key that commits atomically with the object, in the same store transaction.
 #[derive(Clone, Debug)]
@@ -124,6 +124,15 @@ pub trait Authenticate: Send + Sync {
 
 pub trait Authorize: Send + Sync {
     fn authorize(&self, user: &UserInfo, info: &RequestInfo) -> Decision;
+
+    /// Internal. As `authorize`, but occupies no thread while a webhook decides, and leaves the audit event alone.
+    #[doc(hidden)]
+    fn verdict<'a>(&'a self, user: &'a UserInfo, info: &'a RequestInfo) -> BoxFuture<'a, Verdict> {
+        Box::pin(std::future::ready(match self.authorize(user, info) {
+            Decision::Allow => Verdict { allowed: true, ..Verdict::default() },
+            Decision::Deny { reason } => Verdict { reason, ..Verdict::default() },
+        }))
+    }
 }
 
 /// The admission phases, in the order in which the registry calls them.

@@ -33,14 +33,14 @@ pub(crate) fn is_requested(headers: &HeaderMap) -> bool {
 }
 
 /// Returns the impersonated user, if `asker` is authorized to make `request` as that user.
-pub(crate) fn impersonate(
+pub(crate) async fn impersonate(
     authorizer: &Authorizer,
     asker: &UserInfo,
     headers: &HeaderMap,
     request: &Action<'_>,
 ) -> Result<UserInfo, Status> {
     let mut requested = requested_user(headers)?;
-    let constraint = Check { authorizer, asker, requested: &requested }.any_mode(request)?;
+    let constraint = Check { authorizer, asker, requested: &requested }.any_mode(request).await?;
     tracing::debug!(user = %asker.name, target = %requested.name, by_token = bearer_token(headers).is_some(), "impersonation");
 
     if let Some(verb) = constraint {
@@ -82,20 +82,21 @@ impl Check<'_> {
     ///
     /// # Errors
     /// The denial of the first mode that applies, as upstream.
-    fn any_mode(&self, request: &Action<'_>) -> Result<Option<String>, Status> {
+    async fn any_mode(&self, request: &Action<'_>) -> Result<Option<String>, Status> {
         let mut denial = None;
         for (mode, user) in self.modes() {
             let verb = format!("impersonate:{mode}");
             let on_request = format!("impersonate-on:{mode}:{}", request.verb);
-            let result = self
-                .require(&Action { verb: &on_request, ..*request })
-                .and_then(|()| self.constrained(Action { verb: &verb, group: AUTHENTICATION, ..user }));
+            let mut result = self.require(&Action { verb: &on_request, ..*request }).await;
+            if result.is_ok() {
+                result = self.constrained(Action { verb: &verb, group: AUTHENTICATION, ..user }).await;
+            }
             match result {
                 Ok(()) => return Ok(Some(verb)),
                 Err(status) => denial = denial.or(Some(status)),
             }
         }
-        self.unconstrained().map(|()| None).map_err(|status| denial.unwrap_or(status))
+        self.unconstrained().await.map(|()| None).map_err(|status| denial.unwrap_or(status))
     }
 
     /// Returns the constrained modes that apply, each with the resource that stands for the user.
@@ -127,17 +128,17 @@ impl Check<'_> {
         }
     }
 
-    fn unconstrained(&self) -> Result<(), Status> {
+    async fn unconstrained(&self) -> Result<(), Status> {
         let verb = "impersonate";
-        self.require(&Action { verb, ..self.user() })?;
-        self.require_uid(verb)?;
-        self.require_groups(Action { group: "", ..attribute(verb, "groups") })?;
-        self.require_extras(attribute(verb, "userextras"))
+        self.require(&Action { verb, ..self.user() }).await?;
+        self.require_uid(verb).await?;
+        self.require_groups(Action { group: "", ..attribute(verb, "groups") }).await?;
+        self.require_extras(attribute(verb, "userextras")).await
     }
 
-    fn constrained(&self, user: Action<'_>) -> Result<(), Status> {
-        self.require(&user)?;
-        self.require_uid(user.verb)?;
+    async fn constrained(&self, user: Action<'_>) -> Result<(), Status> {
+        self.require(&user).await?;
+        self.require_uid(user.verb).await?;
 
         let groups = attribute(user.verb, "groups");
         if let Some(name) = ["", MASTERS, SERVERS].into_iter().find(|name| self.requested.in_group(name)) {
@@ -145,8 +146,8 @@ impl Check<'_> {
             let why = format!("impersonating the {shown} group is not allowed");
             return Err(forbidden(self.asker, &Action { name, ..groups }, &why));
         }
-        if !self.has_wildcard(groups, self.requested.groups.len()) {
-            self.require_groups(groups)?;
+        if !self.has_wildcard(groups, self.requested.groups.len()).await {
+            self.require_groups(groups).await?;
         }
 
         let extras = attribute(user.verb, "userextras");
@@ -154,36 +155,41 @@ impl Check<'_> {
             return Err(forbidden(self.asker, &extras, &format!("impersonating {what} in extra is not allowed")));
         }
         let values = self.requested.extra.values().map(Vec::len).sum();
-        if !self.has_wildcard(Action { subresource: "*", ..extras }, values) {
-            self.require_extras(extras)?;
+        if !self.has_wildcard(Action { subresource: "*", ..extras }, values).await {
+            self.require_extras(extras).await?;
         }
         Ok(())
     }
 
-    fn has_wildcard(&self, action: Action<'_>, count: usize) -> bool {
-        count >= WILDCARD_FROM && self.require(&Action { name: "*", ..action }).is_ok()
+    async fn has_wildcard(&self, action: Action<'_>, count: usize) -> bool {
+        count >= WILDCARD_FROM && self.require(&Action { name: "*", ..action }).await.is_ok()
     }
 
-    fn require_uid(&self, verb: &str) -> Result<(), Status> {
+    async fn require_uid(&self, verb: &str) -> Result<(), Status> {
         match self.requested.uid.as_str() {
             "" => Ok(()),
-            name => self.require(&Action { name, ..attribute(verb, "uids") }),
+            name => self.require(&Action { name, ..attribute(verb, "uids") }).await,
         }
     }
 
-    fn require_groups(&self, action: Action<'_>) -> Result<(), Status> {
-        self.requested.groups.iter().try_for_each(|name| self.require(&Action { name, ..action }))
-    }
-
-    fn require_extras(&self, action: Action<'_>) -> Result<(), Status> {
-        for (key, values) in &self.requested.extra {
-            values.iter().try_for_each(|name| self.require(&Action { subresource: key, name, ..action }))?;
+    async fn require_groups(&self, action: Action<'_>) -> Result<(), Status> {
+        for name in &self.requested.groups {
+            self.require(&Action { name, ..action }).await?;
         }
         Ok(())
     }
 
-    fn require(&self, action: &Action<'_>) -> Result<(), Status> {
-        let verdict = self.authorizer.decide(self.asker, action);
+    async fn require_extras(&self, action: Action<'_>) -> Result<(), Status> {
+        for (key, values) in &self.requested.extra {
+            for name in values {
+                self.require(&Action { subresource: key, name, ..action }).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn require(&self, action: &Action<'_>) -> Result<(), Status> {
+        let verdict = self.authorizer.ask(self.asker, action, "").await;
         if verdict.allowed { Ok(()) } else { Err(forbidden(self.asker, action, &verdict.reason)) }
     }
 }
@@ -230,6 +236,7 @@ fn complete(mut requested: UserInfo) -> UserInfo {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
     use std::sync::Arc;
 
     use serde_json::json;
@@ -269,6 +276,8 @@ mod tests {
         assert!(is_requested(&headers));
         let asker = UserInfo { name: asker.into(), ..UserInfo::default() };
         impersonate(&authorizer(), &asker, &headers, &Action { verb, resource: "pods", ..Action::default() })
+            .now_or_never()
+            .expect("no webhook to wait for")
     }
 
     #[test]

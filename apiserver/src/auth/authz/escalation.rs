@@ -27,8 +27,8 @@ pub(crate) async fn check(authorizer: &Authorizer, review: &Review<'_>) -> Resul
     // Clients bind a role right after they create it, and a revoked permission must not be granted again.
     authorizer.catch_up().await?;
     match review.kind.resource() {
-        "roles" | "clusterroles" => check_role(authorizer, review),
-        "rolebindings" | "clusterrolebindings" => check_binding(authorizer, review),
+        "roles" | "clusterroles" => check_role(authorizer, review).await,
+        "rolebindings" | "clusterrolebindings" => check_binding(authorizer, review).await,
         _ => Ok(()),
     }
 }
@@ -47,7 +47,7 @@ fn unchanged(review: &Review<'_>) -> bool {
         && ["/metadata/labels", "/metadata/annotations"].into_iter().all(same_map)
 }
 
-fn check_role(authorizer: &Authorizer, review: &Review<'_>) -> Result<(), Status> {
+async fn check_role(authorizer: &Authorizer, review: &Review<'_>) -> Result<(), Status> {
     // As for every verb, `resourceNames` match the name in the path, and a POST has none.
     let name = if review.old.is_some() || review.creates_on_update { review.name } else { "" };
     let action = Action {
@@ -58,7 +58,7 @@ fn check_role(authorizer: &Authorizer, review: &Review<'_>) -> Result<(), Status
         name,
         ..Action::default()
     };
-    if authorizer.decide(review.user, &action).allowed {
+    if authorizer.ask(review.user, &action, "").await.allowed {
         return Ok(());
     }
     covered(authorizer, review, &Rule::all_of(&review.object))?;
@@ -72,12 +72,12 @@ fn check_role(authorizer: &Authorizer, review: &Review<'_>) -> Result<(), Status
     Ok(())
 }
 
-fn check_binding(authorizer: &Authorizer, review: &Review<'_>) -> Result<(), Status> {
+async fn check_binding(authorizer: &Authorizer, review: &Review<'_>) -> Result<(), Status> {
     let (kind, role) = (text(&review.object, "/roleRef/kind"), text(&review.object, "/roleRef/name"));
     let (resource, namespace) =
         if kind == "Role" { ("roles", review.namespace) } else { ("clusterroles", review.namespace) };
     let action = Action { verb: "bind", group: GROUP, resource, namespace, name: role, ..Action::default() };
-    if authorizer.decide(review.user, &action).allowed {
+    if authorizer.ask(review.user, &action, "").await.allowed {
         return Ok(());
     }
     match authorizer.rbac().1.role(kind, review.namespace, role) {

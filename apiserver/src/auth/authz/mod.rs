@@ -1,9 +1,13 @@
 //! Authorization, denying by default (I13).
 //!
-//! `system:masters` and peer servers may do everything. Then come the Node authorizer ([`node`]) and RBAC ([`rbac`],
-//! with its matching in [`rules`]). Each can only allow, never deny. All decisions are made from memory: the RBAC index
-//! is rebuilt when a role or binding changes in the watch cache.
+//! `system:masters` and peer servers may do everything. For others, the first authorizer of the [`chain`] that allows or
+//! denies decides. The Node authorizer ([`node`]) and RBAC ([`rbac`], with its matching in [`rules`]) can only allow, and
+//! decide from memory: the RBAC index is rebuilt when a role or binding changes in the watch cache. A webhook can also
+//! deny.
+//!
+//! Invariant: [`Authorizer::ask`] and [`Authorizer::decide`] walk the same chain, and there is no other way to a verdict.
 
+mod chain;
 pub(crate) mod escalation;
 pub(crate) mod node;
 pub(crate) mod rbac;
@@ -13,6 +17,7 @@ pub mod rules;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use pintle_api::status::Status;
 use pintle_base::clock;
@@ -21,8 +26,11 @@ use crate::auth::audit;
 use crate::storage::lister::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, Lister, ROLE_BINDINGS, ROLES};
 use crate::types::Authorize;
 pub use crate::types::SERVERS;
-use crate::types::{Decision, MASTERS, RequestInfo, UserInfo};
+use crate::types::{Decision, MASTERS, RequestInfo, UserInfo, Verdict};
 use crate::{isolation, limits};
+#[doc(hidden)]
+pub use chain::{AuthorizationOptions, Authorizers};
+use chain::{Link, Question};
 use rbac::Index;
 use rules::{Action, Rule};
 
@@ -39,28 +47,85 @@ pub struct Authorizer {
     lister: Arc<dyn Lister>,
     index: ArcSwap<(Option<Versions>, Index)>,
     building: Mutex<()>,
+    chain: Authorizers,
 }
 
 impl Authorizer {
     pub(crate) fn new(lister: Arc<dyn Lister>) -> Self {
-        Self { lister, index: ArcSwap::from_pointee((None, Index::default())), building: Mutex::new(()) }
+        Self {
+            lister,
+            index: ArcSwap::from_pointee((None, Index::default())),
+            building: Mutex::new(()),
+            chain: Authorizers::default(),
+        }
+    }
+
+    pub(crate) fn with_chain(self, chain: Authorizers) -> Self {
+        Self { chain, ..self }
     }
 
     /// Decides and says why, in the words of upstream's `SubjectAccessReview.status.reason`.
+    pub(crate) async fn ask(&self, user: &UserInfo, action: &Action<'_>, label_selector: &str) -> Verdict {
+        if is_privileged(user) {
+            return allowed(String::new());
+        }
+
+        let mut verdict = Verdict::default();
+        for link in self.chain.links().iter() {
+            let next = match link {
+                Link::Node => self.by_node(user, action),
+                Link::Rbac => self.by_rbac(user, action),
+                // Boxed, so that requests without a webhook do not carry the state of its call.
+                Link::Webhook(webhook) => Box::pin(webhook.decide(Question { user, action, label_selector })).await,
+            };
+            if next.allowed || next.denied {
+                return next;
+            }
+            add_abstention(&mut verdict, next);
+        }
+        verdict
+    }
+
+    /// As [`Self::ask`], for synchronous code. It may wait for a webhook, so the caller must hold no shared lock.
     pub(crate) fn decide(&self, user: &UserInfo, action: &Action<'_>) -> Verdict {
-        if user.in_group(MASTERS) || user.in_group(SERVERS) {
-            return Verdict { allowed: true, reason: String::new() };
+        self.decide_with_labels(user, action, "")
+    }
+
+    pub(crate) fn decide_with_labels(&self, user: &UserInfo, action: &Action<'_>, label_selector: &str) -> Verdict {
+        if is_privileged(user) {
+            return allowed(String::new());
         }
-        if let Some(node) = node::node_name(user)
-            && node::allows(&*self.lister, node, action)
-        {
-            return Verdict { allowed: true, reason: String::new() };
+
+        let mut verdict = Verdict::default();
+        for link in self.chain.links().iter() {
+            let next = match link {
+                Link::Node => self.by_node(user, action),
+                Link::Rbac => self.by_rbac(user, action),
+                Link::Webhook(webhook) => webhook.decide_blocking(Question { user, action, label_selector }),
+            };
+            if next.allowed || next.denied {
+                return next;
+            }
+            add_abstention(&mut verdict, next);
         }
+        verdict
+    }
+
+    fn by_node(&self, user: &UserInfo, action: &Action<'_>) -> Verdict {
+        let allowed = node::node_name(user).is_some_and(|node| node::allows(&*self.lister, node, action));
+        Verdict { allowed, ..Verdict::default() }
+    }
+
+    fn by_rbac(&self, user: &UserInfo, action: &Action<'_>) -> Verdict {
         match self.rbac().1.decide(user, action) {
-            Ok(reason) => Verdict { allowed: true, reason },
-            Err(walk) if walk.errors.is_empty() => Verdict { allowed: false, reason: String::new() },
-            Err(walk) => Verdict { allowed: false, reason: format!("RBAC: {}", walk.errors.join(", ")) },
+            Ok(reason) => allowed(reason),
+            Err(walk) if walk.errors.is_empty() => Verdict::default(),
+            Err(walk) => Verdict { reason: format!("RBAC: {}", walk.errors.join(", ")), ..Verdict::default() },
         }
+    }
+
+    pub(crate) fn has_webhook(&self) -> bool {
+        self.chain.links().iter().any(|link| matches!(link, Link::Webhook(_)))
     }
 
     /// All rules RBAC grants the user in `namespace`, and what could not be resolved.
@@ -110,27 +175,77 @@ impl Authorizer {
     }
 }
 
-/// An authorization decision with its reason.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Verdict {
-    pub allowed: bool,
-    pub reason: String,
-}
-
 impl Authorize for Authorizer {
     fn authorize(&self, user: &UserInfo, info: &RequestInfo) -> Decision {
-        // RBAC rules come from the store, and a server that cannot read it yet must still report its health.
-        if !info.is_resource && ALWAYS_ALLOWED.contains(&info.path.as_str()) {
-            return Decision::Allow;
-        }
-        if isolation::is_enabled() && (user.in_group(node::NODES_GROUP) || user.in_group(BOOTSTRAPPERS)) {
-            return Decision::Deny { reason: isolation::NO_NODES.to_owned() };
-        }
-        let Verdict { allowed, reason } = self.decide(user, &action_of(info));
-        audit::annotate("authorization.k8s.io/decision", if allowed { "allow" } else { "forbid" });
-        audit::annotate("authorization.k8s.io/reason", &reason);
-        if allowed { Decision::Allow } else { Decision::Deny { reason } }
+        let verdict = fixed_verdict(user, info)
+            .unwrap_or_else(|| self.decide_with_labels(user, &action_of(info), &info.label_selector));
+        annotate(&verdict);
+        if verdict.allowed { Decision::Allow } else { Decision::Deny { reason: verdict.reason } }
     }
+
+    fn verdict<'a>(&'a self, user: &'a UserInfo, info: &'a RequestInfo) -> BoxFuture<'a, Verdict> {
+        Box::pin(async move {
+            match fixed_verdict(user, info) {
+                Some(verdict) => verdict,
+                None => self.ask(user, &action_of(info), &info.label_selector).await,
+            }
+        })
+    }
+}
+
+/// Authorizes a request in the handler chain.
+pub(crate) async fn check_request(authz: &dyn Authorize, user: &UserInfo, info: &RequestInfo) -> Result<(), Status> {
+    conclude(user, info, authz.verdict(user, info).await)
+}
+
+/// Refuses a request for a mount only if a webhook denies its path. The mount checks the permissions that it needs.
+pub(crate) async fn check_mounted(authz: &dyn Authorize, user: &UserInfo, info: &RequestInfo) -> Result<(), Status> {
+    let verdict = authz.verdict(user, info).await;
+    if verdict.denied { conclude(user, info, verdict) } else { Ok(()) }
+}
+
+/// As upstream, a refusal after a webhook's failure is a 500, so that clients retry.
+fn conclude(user: &UserInfo, info: &RequestInfo, verdict: Verdict) -> Result<(), Status> {
+    annotate(&verdict);
+    match verdict {
+        Verdict { allowed: true, .. } => Ok(()),
+        Verdict { error: Some(error), .. } => Err(Status::internal(error)),
+        Verdict { reason, .. } => Err(forbidden(user, &action_of(info), &reason)),
+    }
+}
+
+fn annotate(verdict: &Verdict) {
+    audit::annotate("authorization.k8s.io/decision", if verdict.allowed { "allow" } else { "forbid" });
+    audit::annotate("authorization.k8s.io/reason", &verdict.reason);
+}
+
+/// The verdict on a request that no authorizer is asked about.
+fn fixed_verdict(user: &UserInfo, info: &RequestInfo) -> Option<Verdict> {
+    // RBAC rules come from the store, and a server that cannot read it yet must still report its health.
+    if !info.is_resource && ALWAYS_ALLOWED.contains(&info.path.as_str()) {
+        return Some(allowed(String::new()));
+    }
+    if isolation::is_enabled() && (user.in_group(node::NODES_GROUP) || user.in_group(BOOTSTRAPPERS)) {
+        return Some(Verdict { reason: isolation::NO_NODES.to_owned(), ..Verdict::default() });
+    }
+    None
+}
+
+fn is_privileged(user: &UserInfo) -> bool {
+    user.in_group(MASTERS) || user.in_group(SERVERS)
+}
+
+fn allowed(reason: String) -> Verdict {
+    Verdict { allowed: true, reason, ..Verdict::default() }
+}
+
+/// Collects the reason and the error of an authorizer without an opinion.
+fn add_abstention(all: &mut Verdict, next: Verdict) {
+    if !all.reason.is_empty() && !next.reason.is_empty() {
+        all.reason.push('\n');
+    }
+    all.reason += &next.reason;
+    all.error = all.error.take().or(next.error);
 }
 
 /// The request as rules see it.

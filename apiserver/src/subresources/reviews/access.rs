@@ -1,6 +1,7 @@
 //! SubjectAccessReview with its self and local variants, and SelfSubjectRulesReview.
 
 use pintle_api::meta::MetaMut;
+use pintle_api::selector::Labels;
 use pintle_api::status::{FieldError, Path, Status};
 use pintle_api::validate;
 use serde_json::{Value, json};
@@ -13,19 +14,19 @@ use crate::types::{MASTERS, UserInfo};
 
 const GROUP: &str = "authorization.k8s.io";
 
-pub(super) fn own(authorizer: &Authorizer, user: &UserInfo, review: Value) -> Result<Value, Status> {
+pub(super) async fn own(authorizer: &Authorizer, user: &UserInfo, review: Value) -> Result<Value, Status> {
     let errors = check_attributes(&review);
     refuse("SelfSubjectAccessReview", errors)?;
-    Ok(decided(authorizer, user, review))
+    Ok(decided(authorizer, user, review).await)
 }
 
-pub(super) fn of_subject(authorizer: &Authorizer, review: Value) -> Result<Value, Status> {
+pub(super) async fn of_subject(authorizer: &Authorizer, review: Value) -> Result<Value, Status> {
     let user = subject(&review);
     refuse("SubjectAccessReview", check_subject(&review, &user))?;
-    Ok(decided(authorizer, &user, review))
+    Ok(decided(authorizer, &user, review).await)
 }
 
-pub(super) fn local(authorizer: &Authorizer, namespace: &str, mut review: Value) -> Result<Value, Status> {
+pub(super) async fn local(authorizer: &Authorizer, namespace: &str, mut review: Value) -> Result<Value, Status> {
     let user = subject(&review);
     let mut errors = check_subject(&review, &user);
     let spec = Path::new("spec");
@@ -47,7 +48,7 @@ pub(super) fn local(authorizer: &Authorizer, namespace: &str, mut review: Value)
     }
     refuse("LocalSubjectAccessReview", errors)?;
     MetaMut::of(&mut review).set_namespace(namespace);
-    Ok(decided(authorizer, &user, review))
+    Ok(decided(authorizer, &user, review).await)
 }
 
 /// Lists all rules that apply to the caller in one namespace.
@@ -62,6 +63,9 @@ pub(super) fn rules(authorizer: &Authorizer, user: &UserInfo, mut review: Value)
     }
     if node::node_name(user).is_some() {
         errors.push("node authorizer does not support user rule resolution".to_owned());
+    }
+    if authorizer.has_webhook() {
+        errors.push("webhook authorizer does not support user rule resolution".to_owned());
     }
     let (paths, resources): (Vec<&Rule>, Vec<&Rule>) =
         rules.iter().partition(|rule| !rule.non_resource_urls.is_empty());
@@ -94,19 +98,23 @@ fn everything() -> [Rule; 2] {
     ]
 }
 
-fn decided(authorizer: &Authorizer, user: &UserInfo, mut review: Value) -> Value {
-    let verdict = authorizer.decide(user, &action(&review, &field_selector(&review)));
+async fn decided(authorizer: &Authorizer, user: &UserInfo, mut review: Value) -> Value {
+    let verdict = authorizer.ask(user, &action(&review, &field_selector(&review)), &label_selector(&review)).await;
     let mut status = json!({ "allowed": verdict.allowed });
+    if verdict.denied {
+        status["denied"] = true.into();
+    }
     if !verdict.reason.is_empty() {
         status["reason"] = verdict.reason.into();
     }
-    let ignored: Vec<String> = ["fieldSelector", "labelSelector"]
+    let errors: Vec<String> = ["fieldSelector", "labelSelector"]
         .into_iter()
         .filter(|key| is_unusable(key, &review["spec"]["resourceAttributes"][key]))
         .map(|key| format!("spec.resourceAttributes.{key} ignored due to parse error"))
+        .chain(verdict.error)
         .collect();
-    if !ignored.is_empty() {
-        status["evaluationError"] = ignored.join("; ").into();
+    if !errors.is_empty() {
+        status["evaluationError"] = errors.join("; ").into();
     }
     complete(&mut review, status);
     review
@@ -133,6 +141,18 @@ fn field_selector(review: &Value) -> String {
     });
     match text(selector, "/rawSelector") {
         "" => equalities.collect::<Vec<_>>().join(","),
+        raw => raw.to_owned(),
+    }
+}
+
+/// Returns the review's label selector as text, which is empty if its requirements are unusable.
+fn label_selector(review: &Value) -> String {
+    let selector = &review["spec"]["resourceAttributes"]["labelSelector"];
+    match text(selector, "/rawSelector") {
+        "" => {
+            let labels = Labels::from_selector(Some(&json!({"matchExpressions": selector["requirements"]})));
+            labels.map(|labels| labels.to_string()).unwrap_or_default()
+        }
         raw => raw.to_owned(),
     }
 }
@@ -199,6 +219,8 @@ fn refuse(kind: &str, errors: Vec<FieldError>) -> Result<(), Status> {
 mod tests {
     use std::sync::Arc;
 
+    use futures::FutureExt;
+
     use super::*;
     use crate::storage::lister::tests::FakeLister;
     use crate::storage::lister::{CLUSTER_ROLES, ROLE_BINDINGS};
@@ -224,29 +246,47 @@ mod tests {
     #[test]
     fn access_reviews_work_for_self_and_other_subjects() {
         let ann = UserInfo { name: "ann".into(), ..UserInfo::default() };
-        let response = own(&authorizer(), &ann, json!({"spec": pods("a", "get")})).expect("answer");
+        let response =
+            own(&authorizer(), &ann, json!({"spec": pods("a", "get")})).now_or_never().unwrap().expect("answer");
         assert_eq!(response["status"]["allowed"], true);
         assert_eq!(
             response["status"]["reason"],
             r#"RBAC: allowed by RoleBinding "b/a" of ClusterRole "r" to User "ann""#
         );
-        let response = own(&authorizer(), &ann, json!({"spec": pods("b", "get")})).expect("answer");
+        let response =
+            own(&authorizer(), &ann, json!({"spec": pods("b", "get")})).now_or_never().unwrap().expect("answer");
         assert_eq!(response["status"], json!({"allowed": false}));
         let mut spec = pods("a", "get");
         spec["user"] = "bob".into();
-        assert_eq!(of_subject(&authorizer(), json!({"spec": spec})).expect("answer")["status"]["allowed"], false);
+        assert_eq!(
+            of_subject(&authorizer(), json!({"spec": spec})).now_or_never().unwrap().expect("answer")["status"]["allowed"],
+            false
+        );
         let mut spec = pods("a", "get");
         spec["user"] = "ann".into();
-        assert_eq!(local(&authorizer(), "a", json!({"spec": spec})).expect("answer")["status"]["allowed"], true);
-        assert_eq!(local(&authorizer(), "b", json!({"spec": spec})).expect_err("refused").http_code(), 422);
+        assert_eq!(
+            local(&authorizer(), "a", json!({"spec": spec})).now_or_never().unwrap().expect("answer")["status"]["allowed"],
+            true
+        );
+        assert_eq!(
+            local(&authorizer(), "b", json!({"spec": spec})).now_or_never().unwrap().expect_err("refused").http_code(),
+            422
+        );
     }
 
     #[test]
     fn incomplete_reviews_are_invalid() {
         for spec in [json!({}), json!({"user": "a"}), pods("a", "get")] {
-            assert_eq!(of_subject(&authorizer(), json!({"spec": spec})).expect_err("refused").http_code(), 422);
+            assert_eq!(
+                of_subject(&authorizer(), json!({"spec": spec}))
+                    .now_or_never()
+                    .unwrap()
+                    .expect_err("refused")
+                    .http_code(),
+                422
+            );
         }
-        assert!(own(&authorizer(), &UserInfo::default(), Value::Null).is_err());
+        assert!(own(&authorizer(), &UserInfo::default(), Value::Null).now_or_never().unwrap().is_err());
     }
 
     #[test]
@@ -267,7 +307,8 @@ mod tests {
     fn every_review_attribute_affects_decision() {
         let allowed = |key: &str, attributes: Value, groups: &[&str]| {
             let spec = json!({"user": "system:node:n1", "groups": groups, key: attributes});
-            of_subject(&authorizer(), json!({"spec": spec})).expect("answer")["status"]["allowed"] == true
+            of_subject(&authorizer(), json!({"spec": spec})).now_or_never().unwrap().expect("answer")["status"]["allowed"]
+                == true
         };
         let own = json!({"verb": "patch", "group": "storage.k8s.io", "resource": "csinodes", "name": "n1"});
         let of_node = |attributes: Value| allowed("resourceAttributes", attributes, &[node::NODES_GROUP]);

@@ -44,13 +44,13 @@ impl VirtualResources {
         let created = |object: Value| Ok((StatusCode::CREATED, object));
         match (info.api_group.as_str(), info.resource.as_str(), info.subresource.as_str()) {
             ("authorization.k8s.io", "selfsubjectaccessreviews", "") => {
-                created(access::own(&self.authorizer, &call.user, call.body)?)
+                created(access::own(&self.authorizer, &call.user, call.body).await?)
             }
             ("authorization.k8s.io", "subjectaccessreviews", "") => {
-                created(access::of_subject(&self.authorizer, call.body)?)
+                created(access::of_subject(&self.authorizer, call.body).await?)
             }
             ("authorization.k8s.io", "localsubjectaccessreviews", "") => {
-                created(access::local(&self.authorizer, &info.namespace, call.body)?)
+                created(access::local(&self.authorizer, &info.namespace, call.body).await?)
             }
             ("authorization.k8s.io", "selfsubjectrulesreviews", "") => {
                 created(access::rules(&self.authorizer, &call.user, call.body)?)
