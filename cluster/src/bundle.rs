@@ -11,6 +11,7 @@ use pintle_base::{durable, text};
 use pintle_common::config::MemberConfig;
 use pintle_common::exit::{self, Exit};
 use pintle_common::pki::{self, Authority};
+use pintle_common::yaml;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -18,9 +19,15 @@ use serde_json::Value;
 pub const FILES_DIR: &str = "shared";
 
 pub const ENCRYPTION: &str = "/security/encryption-provider-config";
+pub const ADMISSION: &str = "/admission-control-config-file";
+const AUTHORIZATION: &str = "/security/authorization-config";
 /// JSON pointers to the settings that name a file to read.
-pub const FILE_SETTINGS: [&str; 11] = [
+pub const FILE_SETTINGS: [&str; 15] = [
     ENCRYPTION,
+    ADMISSION,
+    AUTHORIZATION,
+    "/security/authorization-webhook-config-file",
+    "/security/trusted-ca-file",
     "/security/audit-policy-file",
     "/security/audit-webhook-config-file",
     "/security/authentication-config",
@@ -33,6 +40,10 @@ pub const FILE_SETTINGS: [&str; 11] = [
     "/backup/s3/credentials-file",
 ];
 
+/// The files that name further files: the setting, a list in its file, and the path's place in each item.
+const NESTED_FILES: [(&str, &str, &str); 2] =
+    [(ADMISSION, "/plugins", "/path"), (AUTHORIZATION, "/authorizers", "/webhook/connectionInfo/kubeConfigFile")];
+
 /// Holds private keys, so it has no `Debug`.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -40,7 +51,7 @@ pub struct Bundle {
     #[serde(flatten)]
     pub keys: Authority,
     pub settings: Value,
-    /// File contents, keyed by entry of [`FILE_SETTINGS`].
+    /// File contents, keyed by entry of [`FILE_SETTINGS`]. For a file that such a file names, `/INDEX` follows.
     pub files: BTreeMap<String, String>,
     /// The API, etcd client and peer ports. A new server uses the same ones.
     pub ports: [u16; 3],
@@ -91,11 +102,66 @@ impl Bundle {
         for (setting, content) in FILE_SETTINGS.iter().filter_map(|setting| Some((setting, self.files.get(*setting)?)))
         {
             pki::private_directory(&directory.join(FILES_DIR))?;
-            let path = file_path(directory, setting);
-            durable::replace_private(&path, content.as_bytes()).with_context(|| format!("write {}", path.display()))?;
+            write_file(directory, setting, &self.write_nested_files(directory, setting, content)?)?;
         }
         Ok(())
     }
+
+    /// Writes the files that `content` names, and returns it with their new paths.
+    fn write_nested_files(&self, directory: &Path, setting: &str, content: &str) -> Result<String> {
+        let mut document = yaml::document(content).unwrap_or_default();
+        let nested = nested_paths(setting, &mut document);
+        if nested.is_empty() {
+            return Ok(content.to_owned());
+        }
+
+        for (key, path) in nested {
+            let content =
+                self.files.get(&key).with_context(|| format!("the cluster's settings lack the file {path}"))?;
+            write_file(directory, &key, content)?;
+            *path = std::path::absolute(file_path(directory, &key))?.display().to_string();
+        }
+        Ok(format!("{document:#}\n"))
+    }
+}
+
+/// Reads the files that `settings` name, for [`Bundle::files`].
+pub fn read_files(settings: &Value) -> Result<BTreeMap<String, String>> {
+    let read = |path: &Path| text::read(path).with_context(|| format!("read {}", path.display()));
+    let mut files = BTreeMap::new();
+    for setting in FILE_SETTINGS {
+        let Some(path) = settings.pointer(setting).and_then(Value::as_str).map(Path::new) else { continue };
+        let content = read(path)?;
+
+        // A file with a syntax error is carried as it is. No server starts with it.
+        let mut document = yaml::document(&content).unwrap_or_default();
+        for (key, nested) in nested_paths(setting, &mut document) {
+            files.insert(key, read(&path.with_file_name(nested))?);
+        }
+        files.insert(setting.to_owned(), content);
+    }
+    Ok(files)
+}
+
+/// The paths in the `document` of `setting`, each with its key in [`Bundle::files`].
+fn nested_paths<'a>(setting: &str, document: &'a mut Value) -> Vec<(String, &'a mut String)> {
+    let Some((_, list, field)) = NESTED_FILES.iter().find(|(of, ..)| *of == setting) else { return Vec::new() };
+    let Some(Value::Array(items)) = document.pointer_mut(list) else { return Vec::new() };
+
+    let mut paths = Vec::new();
+    for (index, item) in items.iter_mut().enumerate() {
+        if let Some(Value::String(path)) = item.pointer_mut(field)
+            && !path.is_empty()
+        {
+            paths.push((format!("{setting}/{index}"), path));
+        }
+    }
+    paths
+}
+
+fn write_file(directory: &Path, key: &str, content: &str) -> Result<()> {
+    let path = file_path(directory, key);
+    durable::replace_private(&path, content.as_bytes()).with_context(|| format!("write {}", path.display()))
 }
 
 /// Where a new server, whose `server.yaml` is in `directory`, has the file of `setting`.

@@ -1,22 +1,34 @@
 //! Converts between a server's configuration and the [`Bundle`] that a joining server receives and a backup contains.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use pintle_base::text;
-use pintle_cluster::bundle::{Bundle, ENCRYPTION, FILE_SETTINGS, file_path};
+use pintle_cluster::bundle::{Bundle, ENCRYPTION, FILE_SETTINGS, file_path, read_files};
 use pintle_cluster::roster;
 use pintle_common::config::MemberConfig;
 use pintle_common::exit::{self, Exit};
 use pintle_common::pki::Authority;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::server::ServerConfig;
 
 const PER_SERVER: [&str; 9] =
     ["name", "data-dir", "pki-dir", "listen-api", "listen-client", "listen-peer", "members", "join", "manifests-dir"];
+
+/// Settings that protect the cluster only if every server has them.
+const PROTECTIONS: [&str; 10] = [
+    "/default-audit",
+    "/restrict-admin-kubeconfig",
+    "/enable-admission-plugins",
+    "/admission-control-config-file",
+    "/security/audit-policy-file",
+    "/security/authorization-config",
+    "/security/authorization-webhook-config-file",
+    "/security/tls-min-version",
+    "/security/tls-cipher-suites",
+    "/security/trusted-ca-file",
+];
 
 /// Builds a bundle from the current contents of the files.
 pub(crate) fn collect(config: &ServerConfig) -> Result<Bundle> {
@@ -25,12 +37,7 @@ pub(crate) fn collect(config: &ServerConfig) -> Result<Bundle> {
     if let Some(settings) = settings.as_object_mut() {
         settings.retain(|key, _| !PER_SERVER.contains(&key.as_str()));
     }
-    let mut files = BTreeMap::new();
-    for setting in FILE_SETTINGS {
-        if let Some(path) = settings.pointer(setting).and_then(Value::as_str) {
-            files.insert(setting.to_owned(), text::read(Path::new(path)).with_context(|| format!("read {path}"))?);
-        }
-    }
+    let files = read_files(&settings)?;
 
     // The configuration lists only the servers that existed when it was written.
     let members = roster::read(&config.data_dir).map_or_else(|_| config.members.clone(), |roster| roster.members);
@@ -81,7 +88,8 @@ pub(crate) fn config(
     Ok(config)
 }
 
-/// Refuses an existing configuration with which the cluster's data would be misread.
+/// Refuses an existing configuration with which the cluster's data would be misread, and warns of one that
+/// lacks a protection. That may be intended, or be given as a flag.
 pub(crate) fn check_settings(bundle: &Bundle, config: &ServerConfig) -> Result<()> {
     for (key, own) in config.shared_settings() {
         let theirs = bundle.settings[&key].as_str().unwrap_or_default().replace(' ', "");
@@ -96,7 +104,17 @@ pub(crate) fn check_settings(bundle: &Bundle, config: &ServerConfig) -> Result<(
                     --directory and --data-dir";
         return Err(exit::with(Exit::Conflict, text.to_owned()));
     }
-    if bundle.files.contains_key(ENCRYPTION) && serde_json::to_value(config)?.pointer(ENCRYPTION).is_none() {
+
+    let own = serde_json::to_value(config)?;
+    for setting in PROTECTIONS {
+        if bundle.settings.pointer(setting).is_some() && own.pointer(setting).is_none() {
+            let key = setting[1..].replace('/', ".");
+            eprintln!(
+                "warning: the cluster sets {key}, and this server's configuration does not; add it to server.yaml"
+            );
+        }
+    }
+    if bundle.files.contains_key(ENCRYPTION) && own.pointer(ENCRYPTION).is_none() {
         let text = "the cluster encrypts Secrets, and this server has no encryption-provider-config; set it, or move \
                         server.yaml away to get the cluster's settings";
         return Err(exit::with(Exit::Conflict, text.to_owned()));

@@ -16,7 +16,7 @@ use pintle_common::kubeconfig_file::{self, Access};
 use pintle_common::pki::{self, Authority, Subject};
 
 use crate::networks;
-use crate::server::ServerConfig;
+use crate::server::{ServerConfig, cluster_admins};
 
 /// The configuration directory of the packaged systemd services.
 pub const SERVICE_DIRECTORY: &str = "/etc/pintle";
@@ -127,14 +127,13 @@ pub(crate) fn write_files(directory: &Path, config: &ServerConfig) -> Result<Wri
 fn has_retired_ca(path: &Path, authority: &Authority) -> bool {
     let certificates = kubeconfig_file::client_certificates(path);
     let is_valid = |certificate| pki::issuer_position(&authority.certificate, certificate).is_some();
-    let was_rotated = authority.certificate_path().with_file_name(pki::KEYRING).exists();
-    was_rotated && !certificates.is_empty() && !certificates.iter().any(is_valid)
+    authority.has_replaced_keys() && !certificates.is_empty() && !certificates.iter().any(is_valid)
 }
 
 /// Writes the administrator's kubeconfig, with a new certificate.
 pub(crate) fn write_kubeconfig(path: &Path, config: &ServerConfig, authority: &Authority) -> Result<()> {
-    let leaf =
-        authority.issue(&Subject { common_name: ADMINISTRATOR, organizations: &["system:masters"], names: &[] })?;
+    let group = if config.restrict_admin_kubeconfig { cluster_admins::GROUP } else { "system:masters" };
+    let leaf = authority.issue(&Subject { common_name: ADMINISTRATOR, organizations: &[group], names: &[] })?;
     let server = format!("https://{}", config.public_api()?);
     let access = Access { context: "pintle", server: &server, authority: &authority.certificate, leaf: &leaf };
     let members = record::current_members(&config.pki_dir, &config.name, &config.members);
@@ -147,7 +146,7 @@ fn create_authority(pki_dir: &Path, cluster: &str) -> Result<()> {
     // An existing directory may be a mount point or hold other files.
     let staging = if pki_dir.exists() { pki_dir.to_owned() } else { pki_dir.with_extension("new") };
     pki::private_directory(&staging)?;
-    Authority::load_or_create(&staging, cluster)?;
+    Authority::load_or_create_encrypting(&staging, cluster)?;
     if staging == pki_dir {
         return Ok(());
     }
@@ -179,7 +178,7 @@ fn lacks_authority(config: &ServerConfig) -> Result<bool> {
     if pki.join("ca.crt").exists() {
         return Ok(false);
     }
-    if let Some(key) = ["ca.key", "sa.key"].iter().find(|key| pki.join(key).exists()) {
+    if let Some(key) = ["ca.key", "sa.key", pki::KEYRING].iter().find(|key| pki.join(key).exists()) {
         let text = format!(
             "{} has {key} and no ca.crt: copy all files of a server, or empty it if the cluster has none yet",
             pki.display()
@@ -242,10 +241,9 @@ pub(crate) fn configuration(
     };
     let mut config = ServerConfig {
         name: name.to_owned(),
-        data_dir: data_dir.to_owned(),
         pki_dir: directory.join("pki"),
         members: servers.iter().zip(1..).map(member).collect(),
-        ..ServerConfig::default()
+        ..ServerConfig::generated(data_dir)
     };
 
     if servers.iter().any(|(server, address)| server == name && address.is_ipv6()) {

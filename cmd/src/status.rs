@@ -67,7 +67,7 @@ pub async fn run(mut args: StatusArgs) -> Result<()> {
     let status = control::read(&layout, &state).await?;
 
     // The servers are asked directly, because the API may be unavailable without a leader.
-    let https = control::admin(&layout)?;
+    let https = control::store_client(&layout)?;
     let running = status.servers.iter().filter(|server| server.role != "down");
     let addresses: Vec<_> = running.clone().map(|server| (server.name.clone(), server.client.to_string())).collect();
     let leader = running.clone().find(|server| server.role == "leader");

@@ -13,7 +13,6 @@ pub(crate) const TEMPLATES: Templates = Templates { server, agent };
 fn server(chosen: ServerSettings) -> Result<Value> {
     let config = ServerConfig {
         name: chosen.name,
-        data_dir: chosen.data_dir,
         pki_dir: chosen.pki_dir,
         listen_api: chosen.listen_api,
         listen_client: chosen.listen_client,
@@ -24,7 +23,7 @@ fn server(chosen: ServerSettings) -> Result<Value> {
         load_balancer_pool: chosen.load_balancer_pool,
         members: chosen.members,
         join: chosen.join,
-        ..ServerConfig::default()
+        ..ServerConfig::generated(&chosen.data_dir)
     };
     serde_json::to_value(config).context("write the configuration")
 }

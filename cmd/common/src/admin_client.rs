@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use anyhow::Result;
 use http::Method;
+use pintle_apiserver::types::SERVERS;
 use pintle_diagnose::Refusal;
 use serde_json::Value;
 
@@ -16,6 +17,14 @@ use crate::pki::{Authority, Subject};
 pub fn administrator(authority: &Authority) -> Result<Https> {
     let leaf =
         authority.issue(&Subject { common_name: "pintle-admin", organizations: &["system:masters"], names: &[] })?;
+    Https::new(authority, &leaf)
+}
+
+/// Internal. Dials the store's port for the holder of the CA key. With `trusted-ca-file`, that port admits no other group
+/// of the cluster than the servers'.
+#[doc(hidden)]
+pub fn store_probe(authority: &Authority) -> Result<Https> {
+    let leaf = authority.issue(&Subject { common_name: "pintle-admin", organizations: &[SERVERS], names: &[] })?;
     Https::new(authority, &leaf)
 }
 

@@ -14,6 +14,9 @@ pub mod https;
 pub mod join_token;
 pub mod kube_access;
 pub mod kubeconfig_file;
+/// Internal. The TLS versions and cipher suites of a server's listeners.
+#[doc(hidden)]
+pub mod listener_tls;
 pub mod look_alikes;
 pub mod output;
 pub mod pki;

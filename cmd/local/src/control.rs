@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail};
 use futures::future::join_all;
 use nix::sys::signal::Signal;
 use pintle_base::clock;
-use pintle_common::admin_client::administrator;
+use pintle_common::admin_client::{administrator, store_probe};
 use pintle_common::exit::{self, Exit};
 use pintle_common::https::Https;
 use pintle_common::join_token::{self, TokenOptions};
@@ -116,7 +116,8 @@ pub struct AgentStatus {
 /// Reads the status of every member. One that does not respond in time counts as down.
 pub async fn read(layout: &Layout, state: &ClusterState) -> Result<Status> {
     let https = admin(layout)?;
-    let servers = join_all(state.servers.iter().map(|server| server_status(layout, server, &https))).await;
+    let store = store_client(layout)?;
+    let servers = join_all(state.servers.iter().map(|server| server_status(layout, server, &store))).await;
     let ready = match clock::timeout(STATUS_TIMEOUT * 2, ready_nodes(&https, state.balancer)).await {
         Ok(Ok(names)) => names,
         _ => BTreeSet::new(),
@@ -297,7 +298,7 @@ pub async fn kill(args: KillArgs) -> Result<()> {
 }
 
 async fn leader(layout: &Layout, state: &ClusterState) -> Result<String> {
-    let https = admin(layout)?;
+    let https = store_client(layout)?;
     let statuses = join_all(state.servers.iter().map(|server| server_status(layout, server, &https))).await;
     // Take the leader of the newest term: a server that was paused may still think it leads an old one.
     statuses
@@ -333,7 +334,7 @@ pub async fn start(args: StartArgs, templates: Templates) -> Result<()> {
             println!("{name}");
         }
     }
-    let (https, deadline) = (admin(&layout)?, clock::now() + START_TIMEOUT);
+    let (https, deadline) = (store_client(&layout)?, clock::now() + START_TIMEOUT);
     for name in &started {
         match state.servers.iter().find(|server| server.name == *name) {
             Some(server) if !responds_by(&layout, server, &https, deadline).await => {
@@ -386,4 +387,10 @@ pub(super) async fn start_member(
 /// Dials the cluster as its administrator.
 pub fn admin(layout: &Layout) -> Result<Https> {
     administrator(&Authority::load(&layout.pki())?)
+}
+
+/// Internal. A client for the store's ports.
+#[doc(hidden)]
+pub fn store_client(layout: &Layout) -> Result<Https> {
+    store_probe(&Authority::load(&layout.pki())?)
 }

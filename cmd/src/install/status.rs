@@ -8,7 +8,7 @@ use pintle_base::task::Group;
 use pintle_cluster::health::{self, CheckedStatus, Findings};
 use pintle_cluster::history;
 use pintle_cluster::membership::record;
-use pintle_common::admin_client::administrator;
+use pintle_common::admin_client::store_probe;
 use pintle_common::config::MemberConfig;
 use pintle_common::exit::{self, Exit};
 use pintle_common::pki::Authority;
@@ -77,7 +77,7 @@ async fn cluster(
     findings: &mut Findings,
 ) -> Result<String> {
     let authority = Authority::load(&config.pki_dir)?;
-    let https = administrator(&authority)?;
+    let https = store_probe(&authority)?;
     let servers = config.api_addresses();
     // The configuration lacks the members that have joined or left since it was written.
     let client = Client::administrator(&authority, &servers, group)?;

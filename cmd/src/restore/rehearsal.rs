@@ -7,7 +7,7 @@ use std::net::{IpAddr, TcpListener};
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use pintle_cluster::bundle::{Bundle, ENCRYPTION, FILES_DIR};
+use pintle_cluster::bundle::{ADMISSION, Bundle, ENCRYPTION, FILES_DIR};
 use pintle_cluster::data_dir::RESTORE_SCRATCH;
 use pintle_cluster::restore::snapshot::Contents;
 use pintle_common::exit::{self, Exit};
@@ -77,7 +77,7 @@ pub(super) fn confine(bundle: &mut Bundle, mut keys: Authority) -> Result<Vec<St
     keys.keyring.encryption = bundle.keys.keyring.encryption.clone();
     bundle.keys = keys;
     // The others hold the credentials of the bucket and the webhooks.
-    bundle.files.retain(|setting, _| setting == ENCRYPTION);
+    bundle.files.retain(|setting, _| setting == ENCRYPTION || setting.starts_with(ADMISSION));
     bundle.listens_on_all_addresses = false;
     server::rehearsal::confine(&mut bundle.settings)
 }

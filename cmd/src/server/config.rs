@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
-use pintle_apiserver::admission::{DefaultTolerations, DisabledPlugins, PluginSettings};
+use pintle_apiserver::admission::{ConfiguredPlugins, DefaultTolerations, DisabledPlugins, PluginSettings};
 use pintle_apiserver::webhook::Receiver;
 use pintle_cluster::api_address;
 use pintle_cluster::settings::Settings;
@@ -102,6 +103,12 @@ pub struct ServerConfig {
     /// The admission plugins to turn off, the same on all servers.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) disable_admission_plugins: Vec<String>,
+    /// The admission plugins to turn on beside the default ones, the same on all servers.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) enable_admission_plugins: Vec<String>,
+    /// An AdmissionConfiguration for PodSecurity and EventRateLimit, the same on all servers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) admission_control_config_file: Option<PathBuf>,
     /// A KubeSchedulerConfiguration, the same on all servers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scheduler_config: Option<PathBuf>,
@@ -133,7 +140,15 @@ pub struct ServerConfig {
     pub election_min_ms: u64,
     /// The longest election timeout, in milliseconds. Default: 320.
     pub election_max_ms: u64,
-    /// Encryption, audit and authentication settings, named like kube-apiserver's flags.
+    /// Record requests with the built-in audit policy, unless `audit-policy-file` names another. The configuration of a
+    /// new cluster sets this.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) default_audit: bool,
+    /// Issue `admin.kubeconfig` for the group `pintle:cluster-admins`, which is subject to authorization, instead of
+    /// `system:masters`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) restrict_admin_kubeconfig: bool,
+    /// Encryption, audit, authentication, authorization and TLS settings, named like kube-apiserver's flags.
     #[serde(skip_serializing_if = "Security::is_empty")]
     pub security: Security,
 }
@@ -177,6 +192,8 @@ impl Default for ServerConfig {
             controllers: None,
             disable_scheduler: false,
             disable_admission_plugins: Vec::new(),
+            enable_admission_plugins: Vec::new(),
+            admission_control_config_file: None,
             scheduler_config: None,
             manifests_dir: None,
             node_grace_seconds: 8,
@@ -187,6 +204,8 @@ impl Default for ServerConfig {
             heartbeat_ms: None,
             election_min_ms: 160,
             election_max_ms: 320,
+            default_audit: false,
+            restrict_admin_kubeconfig: false,
             security: Security::default(),
         }
     }
@@ -196,6 +215,18 @@ impl ServerConfig {
     /// Reads the configuration file at `path`.
     pub fn read(path: &Path) -> Result<Self> {
         yaml::read(path)
+    }
+
+    /// The defaults of a generated configuration. A server that has data belongs to an existing cluster, and gets none of
+    /// the protections that only new clusters have by default.
+    pub(crate) fn generated(data_dir: &Path) -> Self {
+        let is_new = !data_dir.join(pintle_store::snapshot::RAFT_DIR).exists();
+        Self { data_dir: data_dir.to_owned(), default_audit: is_new, ..Self::default() }
+    }
+
+    /// Whether an audit policy applies.
+    pub(crate) fn audits(&self) -> bool {
+        self.default_audit || self.security.audit_policy_file.is_some()
     }
 
     /// Refuses settings that a server would not start with.
@@ -211,7 +242,7 @@ impl ServerConfig {
         self.heartbeat_ms.unwrap_or(fitting.clamp(SHORTEST_DEFAULT_HEARTBEAT_MS, HEARTBEAT_MS))
     }
 
-    pub(super) fn records(&self) -> Result<pintle_collector::Options> {
+    pub(crate) fn records(&self) -> Result<pintle_collector::Options> {
         observability::options(self.records.as_ref(), self.alerts.as_ref())
     }
 
@@ -220,7 +251,7 @@ impl ServerConfig {
         Selection::parse(entries).map_err(|why| anyhow!("controllers: {why}"))
     }
 
-    pub(super) fn admission_plugins(&self) -> Result<PluginSettings> {
+    pub(crate) fn admission_plugins(&self) -> Result<PluginSettings> {
         let parsed = DisabledPlugins::parse(&self.disable_admission_plugins);
         let disabled = parsed.map_err(|why| anyhow!("disable-admission-plugins: {why}"))?;
 
@@ -235,7 +266,16 @@ impl ServerConfig {
                  DefaultTolerationSeconds; remove one of them"
             );
         }
-        Ok(PluginSettings { disabled, tolerations })
+
+        let enabled = &self.enable_admission_plugins;
+        if enabled.iter().any(|name| name == "DenyServiceExternalIPs") && !self.external_ip_ranges.is_empty() {
+            bail!(
+                "external-ip-ranges allows addresses that DenyServiceExternalIPs in enable-admission-plugins forbids; remove one of them"
+            );
+        }
+        let configured = ConfiguredPlugins::load(enabled, &disabled, self.admission_control_config_file.as_deref());
+        let configured = Arc::new(configured.map_err(anyhow::Error::msg)?);
+        Ok(PluginSettings { configured, disabled, tolerations })
     }
 
     /// The controllers that are turned off, and `scheduler` if that is.

@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 use super::ServerConfig;
 
 /// The settings that name nothing outside the server's machine and its fellow servers.
-const HARMLESS: [&str; 27] = [
+const HARMLESS: [&str; 31] = [
     "rehearsal",
     "name",
     "data-dir",
@@ -32,6 +32,10 @@ const HARMLESS: [&str; 27] = [
     "controllers",
     "disable-scheduler",
     "disable-admission-plugins",
+    "enable-admission-plugins",
+    "admission-control-config-file",
+    "default-audit",
+    "restrict-admin-kubeconfig",
     "node-grace-seconds",
     "corrupt-check-seconds",
     "heartbeat-ms",
@@ -44,7 +48,16 @@ const TOLERATIONS: [&str; 2] = ["default-not-ready-toleration-seconds", "default
 const SECTIONS: [(&str, &[&str]); 3] = [
     ("alerts", &["after", "backup-age", "workloads"]),
     ("backup", &["interval", "keep", "history", "history-size", "keep-volumes", "verify-interval"]),
-    ("security", &["encryption-provider-config", "encryption-provider-config-automatic-reload", "anonymous-auth"]),
+    (
+        "security",
+        &[
+            "encryption-provider-config",
+            "encryption-provider-config-automatic-reload",
+            "anonymous-auth",
+            "tls-min-version",
+            "tls-cipher-suites",
+        ],
+    ),
 ];
 
 /// No webhook can be reached, and one with the failure policy `Fail` would reject all writes.
@@ -82,6 +95,9 @@ pub(crate) fn confine(settings: &mut Value) -> Result<Vec<String>> {
         settings["security"]["anonymous-auth"] = json!(false);
     }
 
+    if let Some(Value::Array(enabled)) = settings.get_mut("enable-admission-plugins") {
+        enabled.retain(|plugin| WEBHOOK_PLUGINS.iter().all(|webhook| plugin != webhook));
+    }
     if let Value::Array(disabled) = settings.entry("disable-admission-plugins").or_insert(json!([])) {
         for plugin in WEBHOOK_PLUGINS.map(Value::from) {
             if !disabled.contains(&plugin) {

@@ -1,21 +1,28 @@
 //! Security settings with the names, defaults and meaning of kube-apiserver's flags. They are flags of `pintle server`,
 //! and keys under `security` in its configuration file.
 //!
-//! A flag overrides the file. docs/operate/security.md explains the settings.
+//! A flag overrides the file. docs/security/hardening.md leads to the settings.
 
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use pintle_apiserver::auth::audit::{Audit, Sink};
 use pintle_apiserver::auth::authn::external::ExternalAuthenticator;
+use pintle_apiserver::auth::authz::Authorizers;
 use pintle_apiserver::storage::encryption::Encryption;
 use pintle_base::task::Group;
+use pintle_common::listener_tls;
+use pintle_common::pki::Authority;
 use serde::{Deserialize, Serialize};
 
-/// The running encryption, authentication and audit components.
+use super::store_ca::StoreCa;
+use crate::cipher_suites;
+
+/// The running encryption, authentication, authorization and audit components.
 pub struct Guards {
     pub encryption: Encryption,
     pub outside: ExternalAuthenticator,
+    pub authorizers: Authorizers,
     pub audit: Audit,
 }
 
@@ -26,7 +33,7 @@ pub struct Security {
     /// EncryptionConfiguration file: which resources are encrypted at rest, and with which keys
     #[arg(long, value_name = "FILE")]
     #[serde(skip_serializing_if = "Option::is_none")]
-    encryption_provider_config: Option<PathBuf>,
+    pub(crate) encryption_provider_config: Option<PathBuf>,
     /// Reload the encryption configuration when the file changes
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -179,6 +186,42 @@ pub struct Security {
     #[arg(long, value_name = "DURATION")]
     #[serde(skip_serializing_if = "Option::is_none")]
     authentication_token_webhook_cache_ttl: Option<String>,
+    /// AuthorizationConfiguration file: the order of Node, RBAC and webhooks
+    #[arg(long, value_name = "FILE")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    authorization_config: Option<PathBuf>,
+    /// Authorizers in order: Node, RBAC, and optionally Webhook
+    #[arg(long, value_name = "MODES", value_delimiter = ',')]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    authorization_mode: Option<Vec<String>>,
+    /// Kubeconfig of the webhook that authorizes requests
+    #[arg(long, value_name = "FILE")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    authorization_webhook_config_file: Option<PathBuf>,
+    /// API version of the SubjectAccessReviews sent to the authorization webhook
+    #[arg(long, value_name = "VERSION")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    authorization_webhook_version: Option<String>,
+    /// How long responses of the authorization webhook that allow a request are cached
+    #[arg(long, value_name = "DURATION")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    authorization_webhook_cache_authorized_ttl: Option<String>,
+    /// How long other responses of the authorization webhook are cached
+    #[arg(long, value_name = "DURATION")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    authorization_webhook_cache_unauthorized_ttl: Option<String>,
+    /// Oldest TLS version on all ports: VersionTLS12 or VersionTLS13
+    #[arg(long, value_name = "VERSION")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tls_min_version: Option<String>,
+    /// Allowed TLS 1.2 cipher suites on all ports, by Go's names
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tls_cipher_suites: Option<Vec<String>>,
+    /// CA of the store's clients, as in etcd; system:masters is then refused at the store's port
+    #[arg(long, value_name = "FILE")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) trusted_ca_file: Option<PathBuf>,
 }
 
 impl Security {
@@ -197,22 +240,42 @@ impl Security {
         serde_json::to_value(self).is_ok_and(|settings| settings.as_object().is_some_and(serde_json::Map::is_empty))
     }
 
-    /// Starts encryption, authentication and auditing. `own` is the issuer of the cluster's tokens, and `sink` receives
-    /// audit events.
-    pub async fn start(&self, own: &str, sink: Option<Sink>, group: &Group) -> Result<Guards> {
-        let encryption = match &self.encryption_provider_config {
-            Some(path) => {
-                let reload = self.encryption_provider_config_automatic_reload.unwrap_or(false);
-                Encryption::load(path, reload, group).await.context("encryption-provider-config")?
-            }
-            None => Encryption::default(),
-        };
-        // The authentication and audit modules deserialize their settings under the same names.
+    /// Whether audit events go to a file or a webhook.
+    pub fn exports_audit(&self) -> bool {
+        self.audit_log_path.is_some() || self.audit_webhook_config_file.is_some()
+    }
+
+    /// Loads `encryption-provider-config`, if it is set.
+    pub async fn encryption(&self, group: &Group) -> Result<Encryption> {
+        let Some(path) = &self.encryption_provider_config else { return Ok(Encryption::default()) };
+        let reload = self.encryption_provider_config_automatic_reload.unwrap_or(false);
+        Encryption::load(path, reload, group).await.context("encryption-provider-config")
+    }
+
+    /// Applies the TLS settings to all listeners of this process. Called before the first one is built.
+    pub fn restrict_tls(&self) -> Result<()> {
+        let names = self.tls_cipher_suites.as_deref().unwrap_or_default();
+        listener_tls::restrict(&cipher_suites::of_server(self.tls_min_version.as_deref(), names)?)
+    }
+
+    pub(super) fn store_ca(&self, cluster: &Authority) -> Result<Option<StoreCa>> {
+        self.trusted_ca_file.as_ref().map(|path| StoreCa::load(path, cluster)).transpose().context("trusted-ca-file")
+    }
+
+    /// Starts the [`Guards`]. `own` is the issuer of the cluster's tokens, and `sink` receives audit events.
+    pub async fn start(&self, own: &str, default_audit: bool, sink: Option<Sink>, group: &Group) -> Result<Guards> {
+        let encryption = self.encryption(group).await?;
+        // The API server's modules deserialize their settings under the same names.
         let settings = serde_json::to_value(self)?;
         let outside = ExternalAuthenticator::start(&serde_json::from_value(settings.clone())?, own, group)
             .context("authentication")?;
-        let audit = Audit::start_with_sink(&serde_json::from_value(settings)?, sink, group).context("audit")?;
-        Ok(Guards { encryption, outside, audit })
+        let authorizers = Authorizers::start(&serde_json::from_value(settings.clone())?, group)
+            .map_err(anyhow::Error::msg)
+            .context("authorization")?;
+
+        let start_audit = if default_audit { Audit::start_with_default_policy } else { Audit::start_with_sink };
+        let audit = start_audit(&serde_json::from_value(settings)?, sink, group).context("audit")?;
+        Ok(Guards { encryption, outside, authorizers, audit })
     }
 }
 

@@ -5,6 +5,7 @@
 mod host;
 mod network;
 mod runtime;
+mod security;
 
 use std::fmt;
 
@@ -20,7 +21,7 @@ use super::systemd::Unit;
 use crate::agent;
 
 #[derive(clap::Args)]
-#[command(after_help = "Exit code 0 if no check fails, 5 otherwise.")]
+#[command(after_help = "Exit code 0 if no check fails, 5 otherwise. Advice on security does not count.")]
 pub(crate) struct CheckArgs {
     #[command(flatten)]
     machine: MachineArgs,
@@ -83,8 +84,12 @@ impl fmt::Display for Finding {
 
 pub(crate) async fn run(args: CheckArgs) -> Result<()> {
     super::require_root("check")?;
-    let findings = all(&args.machine.plan(Installation::read()?, &Defaults::THIS_MACHINE)?).await?;
+    let installed = Installation::read()?;
+    let security = security::report(&installed).await;
+    let findings = all(&args.machine.plan(installed, &Defaults::THIS_MACHINE)?).await?;
     findings.iter().for_each(|finding| println!("{finding}"));
+    print!("{security}");
+
     match findings.iter().filter(|finding| finding.is_failure()).count() {
         0 => Ok(()),
         failed => Err(exit::with(Exit::Unhealthy, format!("{failed} of {} checks failed", findings.len()))),

@@ -58,9 +58,6 @@ impl Default for Protocol {
 /// Longer than any installation runs. Much later dates cannot be encoded in a certificate.
 const VALIDITY_YEARS_MAX: u64 = 100;
 
-/// Name fragments of the cipher suites that etcd supports and that are disabled here as weak.
-const WEAK: [&str; 3] = ["_CBC_", "_RC4_", "TLS_RSA_WITH_"];
-
 impl Files {
     pub fn of_clients(given: &FlagValues) -> Result<Self> {
         let files = Self {
@@ -205,30 +202,11 @@ fn protocol(given: &FlagValues) -> Result<Protocol> {
     if from == 3 {
         bail!("cipher suites cannot be configured when only TLS1.3 is enabled");
     }
-    let suites = suites(&names)?;
+    let suites = crate::cipher_suites::select("--cipher-suites", &names)?;
     if to == 2 && !suites.iter().any(|suite| suite.version().version == rustls::ProtocolVersion::TLSv1_2) {
         bail!(
             "--cipher-suites: none of {names:?} is a supported TLS 1.2 suite; add one such as TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"
         );
     }
     Ok(Protocol { versions, suites })
-}
-
-/// Selects the cipher suites. As in etcd, the list applies to TLS 1.2, and all suites of TLS 1.3 stay enabled.
-fn suites(names: &[String]) -> Result<Vec<SupportedCipherSuite>> {
-    let mut chosen = Vec::new();
-    let name_of = |suite: &SupportedCipherSuite| format!("{:?}", suite.suite()).replace("TLS13_", "TLS_");
-    for name in names {
-        let whole = if name.ends_with("_CHACHA20_POLY1305") { format!("{name}_SHA256") } else { name.clone() };
-        match provider::ALL_CIPHER_SUITES.iter().find(|suite| name_of(suite) == whole) {
-            Some(suite) => chosen.push(*suite),
-            None if name.starts_with("TLS_") && WEAK.iter().any(|part| name.contains(part)) => {
-                tracing::warn!(suite = name, "--cipher-suites: this suite is weak and is not enabled");
-            }
-            None => bail!("--cipher-suites: unexpected TLS cipher suite {name:?}"),
-        }
-    }
-    let newer = provider::ALL_CIPHER_SUITES.iter().filter(|suite| suite.tls13().is_some());
-    let newer: Vec<_> = newer.filter(|suite| !chosen.contains(suite)).copied().collect();
-    Ok(chosen.into_iter().chain(newer).collect())
 }
