@@ -1,7 +1,7 @@
 //! Runs work whose CPU cost a user chooses: CEL, schema validation and large patches.
 //!
 //! Such work never occupies a runtime worker, so Raft, Lease renewals and health probes go on beside it. Tenants take
-//! turns.
+//! turns. Nodes have slots of their own, so a heartbeat that an admission policy matches waits for no tenant.
 //!
 //! A request that times out or is cancelled leaves the queue. Work that has begun runs to its end, which the cost
 //! budgets of CEL and patches bound.
@@ -10,14 +10,35 @@ use std::sync::LazyLock;
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-use crate::fair_queue::FairQueue;
+use crate::fair_queue::{FairQueue, Turn};
 use crate::limits;
 use crate::types::{MASTERS, SERVERS, UserInfo};
 
-/// The CPUs belong to the process, so its servers share one queue.
-static QUEUE: LazyLock<FairQueue> = LazyLock::new(|| {
-    FairQueue::new(std::thread::available_parallelism().map_or(1, usize::from).max(limits::LARGE_PATCHES))
+/// The CPUs belong to the process, so its servers share the queues.
+static QUEUES: LazyLock<Queues> = LazyLock::new(|| {
+    Queues::new(std::thread::available_parallelism().map_or(1, usize::from).max(limits::LARGE_PATCHES))
 });
+
+struct Queues {
+    tenants: FairQueue,
+    /// Nodes take turns too, so that a faulty one does not delay the others.
+    nodes: FairQueue,
+}
+
+impl Queues {
+    fn new(slots: usize) -> Self {
+        Self { tenants: FairQueue::new(slots), nodes: FairQueue::new(slots) }
+    }
+
+    async fn turn(&self, user: &UserInfo) -> Option<Turn<'_>> {
+        // The control plane never waits. Its own worker counts bound it.
+        if is_control_plane(user) {
+            return None;
+        }
+        let queue = if user.in_group("system:nodes") { &self.nodes } else { &self.tenants };
+        Some(queue.turn(user).await)
+    }
+}
 
 /// Waits for the user's turn, and then runs `work` while another thread takes over this worker's tasks.
 pub(crate) async fn run<T>(user: &UserInfo, work: impl FnOnce() -> T) -> T {
@@ -25,8 +46,7 @@ pub(crate) async fn run<T>(user: &UserInfo, work: impl FnOnce() -> T) -> T {
     if !Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread) {
         return work();
     }
-    // The control plane never waits for a tenant. Its own worker counts bound it.
-    let _turn = if is_control_plane(user) { None } else { Some(QUEUE.turn(user).await) };
+    let _turn = QUEUES.turn(user).await;
     tokio::task::block_in_place(work)
 }
 
@@ -50,6 +70,8 @@ mod tests {
     use std::sync::mpsc;
     use std::time::Duration;
 
+    use futures::FutureExt;
+
     use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -67,8 +89,23 @@ mod tests {
     async fn panic_propagates_to_request_and_frees_slot() {
         let user = UserInfo { name: "panics".into(), ..UserInfo::default() };
         let work = std::panic::AssertUnwindSafe(run::<()>(&user, || panic!("a defect")));
-        assert!(futures::FutureExt::catch_unwind(work).await.is_err());
-        assert_eq!((QUEUE.requests_of(&user), run(&user, || 7).await), (0, 7));
+        assert!(work.catch_unwind().await.is_err());
+        assert_eq!((QUEUES.tenants.requests_of(&user), run(&user, || 7).await), (0, 7));
         assert!(is_control_plane(&UserInfo::internal()) && !is_control_plane(&user));
+    }
+
+    #[tokio::test]
+    async fn nodes_and_control_plane_do_not_wait_for_tenants() {
+        let queues = Queues::new(2);
+        let turn = |name: &str, group: &str| {
+            let user = UserInfo { name: name.into(), groups: vec![group.into()], ..UserInfo::default() };
+            queues.turn(&user).now_or_never()
+        };
+        let _running = [turn("a", "dev"), turn("b", "dev"), turn("system:node:busy", "system:nodes")];
+
+        assert!(turn("c", "dev").is_none());
+        assert!(turn("system:node:busy", "system:nodes").is_none());
+        assert!(turn("system:node:other", "system:nodes").is_some());
+        assert!(turn("system:kube-scheduler", MASTERS).is_some());
     }
 }
