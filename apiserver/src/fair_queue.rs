@@ -59,7 +59,7 @@ impl FairQueue {
     }
 }
 
-fn tenant_of(user: &UserInfo) -> String {
+pub(crate) fn tenant_of(user: &UserInfo) -> String {
     match account_of(&user.name) {
         Some((namespace, _)) => format!("system:serviceaccounts:{namespace}"),
         None => user.name.clone(),

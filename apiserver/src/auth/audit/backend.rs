@@ -34,6 +34,10 @@ impl Backend {
         (Self { name, queue_options, queue, lost: AtomicU64::new(0) }, entries)
     }
 
+    pub fn is_strict(&self) -> bool {
+        self.queue_options.mode == Mode::Strict
+    }
+
     /// Queues an event. Returns false if the request must fail.
     pub async fn take(&self, event: &Event) -> bool {
         let text = match (self.queue_options.legacy, self.queue_options.most) {
@@ -46,9 +50,7 @@ impl Backend {
             return true;
         };
         if self.queue_options.mode == Mode::Batch {
-            if self.queue.try_send(Entry { text, done: None }).is_err() {
-                self.lose("audit buffer queue blocked");
-            }
+            self.offer(text);
             return true;
         }
         let (done, written) = oneshot::channel();
@@ -58,6 +60,13 @@ impl Backend {
             self.lose("it could not be written");
         }
         is_stored || self.queue_options.mode == Mode::Blocking
+    }
+
+    /// Queues an encoded event, unless the queue is full.
+    pub fn offer(&self, text: Bytes) {
+        if self.queue.try_send(Entry { text, done: None }).is_err() {
+            self.lose("audit buffer queue blocked");
+        }
     }
 
     /// Counts a lost event. Logs only at powers of two, so that a dead backend does not flood the log.

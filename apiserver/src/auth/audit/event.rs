@@ -10,6 +10,7 @@ use pintle_api::status::Status;
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
+use super::limits::{CLIPPED_ITEMS, CLIPPED_TEXT_BYTES};
 use super::policy::{Level, Stage};
 use crate::types::{RequestInfo, UserInfo};
 
@@ -90,13 +91,16 @@ impl ObjectRef {
 
     /// Fills in the fields that the path did not give from the object's metadata.
     pub fn complete(&mut self, object: &Value) {
-        for (field, pointer) in [
-            (&mut self.namespace, "/metadata/namespace"),
-            (&mut self.name, "/metadata/name"),
-            (&mut self.uid, "/metadata/uid"),
-            (&mut self.resource_version, "/metadata/resourceVersion"),
+        let metadata = &object["metadata"];
+        for (field, name) in [
+            (&mut self.namespace, "namespace"),
+            (&mut self.name, "name"),
+            (&mut self.uid, "uid"),
+            (&mut self.resource_version, "resourceVersion"),
         ] {
-            if let (true, Some(text)) = (field.is_empty(), object.pointer(pointer).and_then(Value::as_str)) {
+            if field.is_empty()
+                && let Some(text) = metadata[name].as_str()
+            {
                 text.clone_into(field);
             }
         }
@@ -129,7 +133,40 @@ impl Event {
     }
 
     pub fn json(&self) -> Vec<u8> {
-        serde_json::to_vec(self).unwrap_or_default()
+        // Most events fit, which saves growing the buffer several times.
+        let mut text = Vec::with_capacity(1024);
+        serde_json::to_writer(&mut text, self).expect("invariant: an event has only strings as keys");
+        text
+    }
+
+    /// Returns the event with a bound on everything whose size a client can choose.
+    pub fn clipped(&self) -> Self {
+        let clip = |text: &mut String| text.truncate(text.floor_char_boundary(CLIPPED_TEXT_BYTES));
+        let mut event = Self { request_object: None, response_object: None, ..self.clone() };
+
+        [&mut event.uri, &mut event.verb].into_iter().for_each(clip);
+        // The last address is the connection's, and the others are the client's claims.
+        event.sources.drain(..event.sources.len().saturating_sub(CLIPPED_ITEMS));
+        for user in [&mut event.user].into_iter().chain(&mut event.impersonated_user) {
+            user.extra.clear();
+            user.groups.truncate(CLIPPED_ITEMS);
+            user.groups.iter_mut().chain([&mut user.name, &mut user.uid]).for_each(clip);
+        }
+        if let Some(object) = &mut event.object_ref {
+            let ObjectRef { resource, namespace, name, uid, api_group, api_version, resource_version, subresource } =
+                object;
+            [resource, namespace, name, uid, api_group, api_version, resource_version, subresource]
+                .into_iter()
+                .for_each(clip);
+        }
+        if let Some(status) = &mut event.response_status {
+            *status = json!({"metadata": {}, "code": status["code"]});
+        }
+
+        event.annotations.retain(|name, value| name.len() + value.len() <= CLIPPED_TEXT_BYTES);
+        event.annotations = event.annotations.into_iter().take(CLIPPED_ITEMS).collect();
+        event.annotations.insert(TRUNCATED.into(), "true".into());
+        event
     }
 
     /// Encodes the event in at most `most` bytes, dropping its objects if needed. Returns `None` if it is still too

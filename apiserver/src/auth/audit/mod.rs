@@ -1,11 +1,17 @@
 //! Audit logging: records requests and their outcomes as `audit.k8s.io` events.
 //!
 //! If there is a policy, [`Audit::begin`] creates a task-local [`Record`] for a request. Any code that handles the
-//! request adds to it with the functions of this module, such as [`annotate`]. Without a policy there is no record and
-//! no cost. Objects appear in events only at the levels that require them.
+//! request adds to it with the functions of this module, such as [`annotate`]. Without a policy, only impersonated
+//! requests have a record, for [`impersonator`]. Objects appear in events only at the levels that require them.
+//!
+//! Invariant: a request that the policy selects gets a final event, even if its client cancels it.
 
 mod backend;
+mod budget;
+mod client;
+mod default_policy;
 mod event;
+mod limits;
 mod log;
 mod options;
 mod policy;
@@ -19,33 +25,31 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use axum::body::to_bytes;
-use http::header::{AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::HeaderValue;
+use http::header::CONTENT_TYPE;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use pintle_api::codec::{self, Encoding};
 use pintle_api::status::{Status, aggregate};
+use pintle_base::clock;
 use pintle_base::task::Group;
-use pintle_base::{clock, rng};
 use serde_json::Value;
 
 use crate::config_file::{FileError, Text};
-use crate::limits;
 use crate::protocol::response_body;
-use crate::types::{Body, PeerAddr, PeerCerts, Request, RequestInfo, Response, UserInfo};
+use crate::types::{Body, Request, RequestInfo, Response, UserInfo};
 use crate::webhook::{Client, Target};
 use backend::Backend;
+use client::{AUDIT_ID, ClientInfo};
+use default_policy::{Origin, Selection};
 use event::{Event, ObjectRef};
 pub use options::Options;
 use policy::{Level, Policy, Stage};
+use sink::Retained;
 pub use sink::Sink;
 
-/// The header with a request's audit ID, chosen by the client or else by the server.
-const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
-/// Longest user agent that is recorded. Upstream's figure.
-const AGENT_BYTES: usize = 1024;
-/// Longest audit ID that a client may choose.
-const ID_BYTES: usize = 256;
+/// The extra with which a mounted route's user carries the impersonator into the API requests that the route makes.
+const IMPERSONATOR: &str = "pintle.io/impersonator";
 
 /// Cheap to clone. The default records nothing.
 #[derive(Clone, Default)]
@@ -53,9 +57,19 @@ pub struct Audit {
     inner: Option<Arc<Inner>>,
 }
 
+#[derive(Default)]
 struct Inner {
-    policy: Policy,
+    rules: Rules,
     backends: Vec<Backend>,
+    retained: Option<Retained>,
+}
+
+#[derive(Default)]
+enum Rules {
+    #[default]
+    Off,
+    BuiltIn,
+    File(Policy),
 }
 
 /// An error in starting the audit backends.
@@ -95,6 +109,22 @@ impl Audit {
         if !errors.is_empty() {
             return Err(text.refuse(aggregate(&errors)).into());
         }
+        Self::start_backends(Rules::File(policy), options, sink, group)
+    }
+
+    /// Internal. Like [`Audit::start_with_sink`], with the built-in policy unless `options` name a policy file.
+    ///
+    /// # Errors
+    /// As [`Audit::start`].
+    #[doc(hidden)]
+    pub fn start_with_default_policy(options: &Options, sink: Option<Sink>, group: &Group) -> Result<Self, StartError> {
+        if options.audit_policy_file.is_some() {
+            return Self::start_with_sink(options, sink, group);
+        }
+        Self::start_backends(Rules::BuiltIn, options, sink, group)
+    }
+
+    fn start_backends(rules: Rules, options: &Options, sink: Option<Sink>, group: &Group) -> Result<Self, StartError> {
         let mut backends = Vec::new();
         if let Some(path) = &options.audit_log_path {
             let queue_options = options.log().map_err(StartError::Flag)?;
@@ -112,27 +142,34 @@ impl Audit {
             group.spawn("audit-webhook", webhook::run(webhook, entries, group.token()));
             backends.push(backend);
         }
-        if let Some(sink) = sink {
-            let (backend, entries) = Backend::new("kept", sink::QUEUE_OPTIONS);
-            group.spawn("audit-kept", sink::run(sink, entries, group.token()));
-            backends.push(backend);
+        let retained = sink.map(|sink| Retained::start(&sink, matches!(rules, Rules::BuiltIn), group));
+
+        if backends.is_empty() && retained.is_none() {
+            tracing::warn!("no audit event is recorded; set `records: audit-size`, audit-log-path or an audit webhook");
+            return Ok(Self::default());
         }
-        Ok(Self { inner: (!backends.is_empty()).then(|| Arc::new(Inner { policy, backends })) })
+        Ok(Self { inner: Some(Arc::new(Inner { rules, backends, retained })) })
     }
 
-    /// Starts the record of a request, if auditing is enabled.
+    /// Starts the record of a request, if auditing is enabled or the request uses impersonation.
     pub(crate) fn begin(&self, request: &Request) -> Option<Arc<Record>> {
-        let inner = Arc::clone(self.inner.as_ref()?);
-        let headers = request.headers();
-        let chosen = headers.get(AUDIT_ID).and_then(|id| id.to_str().ok()).filter(|id| !id.is_empty());
-        let id = chosen.map_or_else(rng::uuid, |id| id.chars().take(ID_BYTES).collect());
-        let mut event = Event::new(id.into(), now());
-        event.uri = request.uri().path_and_query().map(ToString::to_string).unwrap_or_default();
-        event.user_agent = agent(headers);
-        event.sources = sources(headers, request.extensions().get::<PeerAddr>());
-        let attempted = attempted(headers, request.extensions().get::<PeerCerts>());
-        let state = State { event, attempted, ..State::default() };
-        Some(Arc::new(Record { inner, state: Mutex::new(state) }))
+        let inner = match &self.inner {
+            Some(inner) => Arc::clone(inner),
+            None if request.headers().contains_key("impersonate-user") => Arc::default(),
+            None => return None,
+        };
+        Some(Arc::new(Record { inner, state: Mutex::new(State::new(ClientInfo::of(request))) }))
+    }
+}
+
+impl Inner {
+    /// Sends an event to the backends that may block. False if the request must fail.
+    async fn send(&self, event: &Event) -> bool {
+        let mut is_stored = true;
+        for backend in &self.backends {
+            is_stored &= backend.take(event).await;
+        }
+        is_stored
     }
 }
 
@@ -148,22 +185,12 @@ struct State {
     omit_managers: bool,
     /// The original user, if the request uses impersonation.
     asker: Option<UserInfo>,
-    /// The authentication method that the client attempted.
-    attempted: &'static str,
+    client: ClientInfo,
     nobody: bool,
-}
-
-impl Default for State {
-    fn default() -> Self {
-        Self {
-            event: Event::new("".into(), Timestamp::default()),
-            omitted: Vec::new(),
-            omit_managers: false,
-            asker: None,
-            attempted: "",
-            nobody: false,
-        }
-    }
+    /// The level is `None`, unless the response is a refusal.
+    records_refusal: bool,
+    /// The last stage has been reached.
+    is_finished: bool,
 }
 
 tokio::task_local! {
@@ -178,8 +205,7 @@ pub(crate) fn current() -> Option<Arc<Record>> {
 /// Runs `work` and returns the audit annotations that it added, for tests.
 #[cfg(test)]
 pub(crate) async fn noted<F: Future>(work: F) -> (F::Output, std::collections::BTreeMap<String, String>) {
-    let inner = Arc::new(Inner { policy: Policy::default(), backends: Vec::new() });
-    let record = Arc::new(Record { inner, state: Mutex::default() });
+    let record = Arc::new(Record { inner: Arc::default(), state: Mutex::new(State::new(ClientInfo::default())) });
     let output = record.during(work).await;
     let notes = record.state.lock().event.annotations.clone();
     (output, notes)
@@ -200,6 +226,25 @@ pub fn annotate(name: impl fmt::Display, value: impl fmt::Display) {
 /// Records that `asker` impersonates another user in this request.
 pub(crate) fn impersonated_by(asker: &UserInfo) {
     change(|state| state.asker = Some(asker.clone()));
+}
+
+/// Returns the name of the user who really makes the current request as `user`, if that is impersonated.
+pub(crate) fn impersonator(user: &UserInfo) -> Option<String> {
+    let mut name = user.extra.get(IMPERSONATOR).and_then(|names| names.first()).cloned();
+    change(|state| {
+        if state.event.impersonated_user.as_ref().is_some_and(|impersonated| impersonated.name == user.name) {
+            name = Some(state.event.user.name.clone());
+        }
+    });
+    name
+}
+
+/// Returns `user` such that [`impersonator`] also works in other tasks and on other servers.
+pub(crate) fn with_impersonator(mut user: UserInfo) -> UserInfo {
+    if let Some(name) = impersonator(&user) {
+        user.extra.insert(IMPERSONATOR.to_owned(), vec![name]);
+    }
+    user
 }
 
 /// Records the verb that permitted a constrained impersonation.
@@ -234,10 +279,33 @@ pub(crate) fn refused(status: &Status) {
 }
 
 impl State {
+    fn new(client: ClientInfo) -> Self {
+        Self {
+            event: Event::new("".into(), now()),
+            omitted: Vec::new(),
+            omit_managers: false,
+            asker: None,
+            client,
+            nobody: false,
+            records_refusal: false,
+            is_finished: false,
+        }
+    }
+
+    fn origin(&self) -> Origin {
+        if self.event.impersonated_user.is_some() {
+            Origin::Impersonation
+        } else if self.client.is_remote() {
+            Origin::Network
+        } else {
+            Origin::InProcess
+        }
+    }
+
     fn refuse(&mut self, status: &Status) {
         let mut recorded = event::response_status(status);
         if self.nobody {
-            recorded["message"] = match self.attempted {
+            recorded["message"] = match self.client.attempted() {
                 "" => "Authentication failed, no credentials provided".into(),
                 means => format!("Authentication failed, attempted: {means}").into(),
             };
@@ -295,27 +363,53 @@ impl Record {
         }
         event.verb.clone_from(&info.verb);
         event.object_ref = info.is_resource.then(|| ObjectRef::of(info));
-        let verdict = self.inner.policy.evaluate(&event.user, info);
-        event.level = verdict.level;
-        (state.omitted, state.omit_managers) = (verdict.omitted, verdict.omit_managers);
+
+        match &self.inner.rules {
+            Rules::Off => (),
+            Rules::File(policy) => {
+                let verdict = policy.evaluate(&event.user, info);
+                event.level = verdict.level;
+                state.omitted = verdict.omitted;
+                state.omit_managers = verdict.omit_managers;
+            }
+            Rules::BuiltIn => match default_policy::select(&state.event.user, state.origin(), info) {
+                Selection::Always => {
+                    state.event.level = Level::Metadata;
+                    // A strict backend can stop a request only at this stage.
+                    if !self.inner.backends.iter().any(Backend::is_strict) {
+                        state.omitted = vec![Stage::RequestReceived];
+                    }
+                }
+                Selection::IfRefused => state.records_refusal = true,
+                Selection::Never => (),
+            },
+        }
     }
 
     /// Sends the event of a stage. False if the request must fail.
     async fn reach(&self, stage: Stage) -> bool {
-        let event = {
-            let state = &mut *self.state.lock();
-            if state.event.level == Level::None || state.omitted.contains(&stage) {
-                return true;
-            }
-            state.event.stage = stage;
-            state.event.reached = if stage == Stage::RequestReceived { state.event.received } else { now() };
-            state.event.clone()
-        };
-        let mut is_stored = true;
-        for backend in &self.inner.backends {
-            is_stored &= backend.take(&event).await;
+        match self.advance(stage) {
+            Some(event) => self.inner.send(&event).await,
+            None => true,
         }
-        is_stored
+    }
+
+    /// Retains the event of a stage, and returns it if other backends need it too.
+    fn advance(&self, stage: Stage) -> Option<Box<Event>> {
+        let state = &mut *self.state.lock();
+        // As upstream, a failed authentication has only one stage.
+        state.is_finished = state.nobody || matches!(stage, Stage::ResponseComplete | Stage::Panic);
+        if state.event.level == Level::None || state.omitted.contains(&stage) {
+            return None;
+        }
+
+        state.client.describe(&mut state.event);
+        state.event.stage = stage;
+        state.event.reached = if stage == Stage::RequestReceived { state.event.received } else { now() };
+        if let Some(retained) = &self.inner.retained {
+            retained.take(&state.event);
+        }
+        (!self.inner.backends.is_empty()).then(|| Box::new(state.event.clone()))
     }
 
     /// Emits the `Panic` event.
@@ -336,6 +430,15 @@ impl Record {
         let (level, nobody) = {
             let state = &mut *self.state.lock();
             let code = response.status().as_u16();
+            if state.records_refusal && matches!(code, 401 | 403) {
+                state.event.level = Level::Metadata;
+            }
+            // Most reads end here. An ID would find no event, and costs a fair part of such a request.
+            if state.event.level == Level::None && !matches!(self.inner.rules, Rules::File(_)) {
+                return response;
+            }
+
+            state.client.describe(&mut state.event);
             state.event.response_status.get_or_insert_with(|| event::plain_status(code));
             if let Ok(id) = HeaderValue::from_str(&state.event.id) {
                 response.headers_mut().insert(AUDIT_ID, id);
@@ -347,7 +450,7 @@ impl Record {
         }
         if streams || nobody {
             self.reach(Stage::ResponseStarted).await;
-            return if nobody { response } else { response_body::until_end_of(response, Ended(self)) };
+            return if nobody { response } else { response_body::until_end_of(response, self) };
         }
         if ours && level >= Level::RequestResponse {
             response = self.read(response).await;
@@ -358,7 +461,7 @@ impl Record {
 
     async fn read(&self, response: Response) -> Response {
         // The parsed copy is several times larger than the body, and is not charged to the user.
-        if response_body::buffered_bytes(&response).is_none_or(|bytes| bytes > limits::AUDITED_RESPONSE_BYTES) {
+        if response_body::buffered_bytes(&response).is_none_or(|bytes| bytes > crate::limits::AUDITED_RESPONSE_BYTES) {
             self.state.lock().event.annotations.insert(event::TRUNCATED.into(), "true".into());
             return response;
         }
@@ -377,51 +480,26 @@ impl Record {
     }
 }
 
-/// Emits a stream's `ResponseComplete` event on drop.
-struct Ended(Arc<Record>);
-
-impl Drop for Ended {
+/// Emits the `ResponseComplete` event of a stream, or of a cancelled request, whose write may still be committed.
+impl Drop for Record {
     fn drop(&mut self) {
-        let record = Arc::clone(&self.0);
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(async move { record.reach(Stage::ResponseComplete).await });
+        let state = self.state.get_mut();
+        if state.is_finished || state.event.level == Level::None {
+            return;
+        }
+        if state.event.response_status.is_none() {
+            state.refuse(&Status::timeout("the request was cancelled, and its outcome is unknown", 0));
+        }
+
+        if let Some(event) = self.advance(Stage::ResponseComplete)
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let inner = Arc::clone(&self.inner);
+            runtime.spawn(async move { inner.send(&event).await });
         }
     }
 }
 
 fn now() -> Timestamp {
     Timestamp::try_from(clock::wall()).unwrap_or_default()
-}
-
-fn agent(headers: &HeaderMap) -> String {
-    let agent = headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or("");
-    match agent.get(..AGENT_BYTES) {
-        Some(start) if agent.len() > AGENT_BYTES => format!("{start}...TRUNCATED"),
-        _ => agent.to_owned(),
-    }
-}
-
-/// Returns the source IPs: those in proxy headers, then the connection's peer.
-fn sources(headers: &HeaderMap, peer: Option<&PeerAddr>) -> Vec<String> {
-    let said = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or("").to_owned();
-    let (forwarded, real) = (said("x-forwarded-for"), said("x-real-ip"));
-    let peer = peer.map(|peer| peer.0.ip().to_canonical());
-    let all = forwarded.split(',').chain([real.as_str()]).filter_map(|text| text.trim().parse().ok()).chain(peer);
-    let mut sources: Vec<String> = Vec::new();
-    for source in all.map(|address: std::net::IpAddr| address.to_string()) {
-        if !sources.contains(&source) {
-            sources.push(source);
-        }
-    }
-    sources
-}
-
-fn attempted(headers: &HeaderMap, certificates: Option<&PeerCerts>) -> &'static str {
-    let scheme = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.split(' ').next());
-    match scheme.map(str::to_ascii_lowercase).as_deref() {
-        Some("bearer") => "bearer",
-        Some("basic") => "basic",
-        _ if certificates.is_some() => "x509",
-        _ => "",
-    }
 }

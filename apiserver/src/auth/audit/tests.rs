@@ -88,7 +88,7 @@ async fn large_list_is_not_copied_into_event() {
     let record = audit.begin(&http::Request::new(Body::empty())).expect("recorded");
     record.received(&UserInfo::internal(), &info("get", "things")).await.expect("received");
     let mut list = Response::new(Body::from_stream(futures::stream::pending::<Result<bytes::Bytes, io::Error>>()));
-    list.extensions_mut().insert(response_body::Buffered(limits::AUDITED_RESPONSE_BYTES + 1));
+    list.extensions_mut().insert(response_body::Buffered(crate::limits::AUDITED_RESPONSE_BYTES + 1));
     let recorded = clock::timeout(Duration::from_secs(60), Arc::clone(&record).observe_response(list, false, true));
     assert!(recorded.await.is_ok());
     assert_eq!(record.state.lock().event.annotations[event::TRUNCATED], "true");
@@ -206,4 +206,24 @@ fn invalid_settings_are_rejected() {
         let options: Options = serde_json::from_value(settings).expect("settings");
         assert_eq!(options.log().map(drop), Err(want.to_owned()));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancelled_request_gets_its_final_event() {
+    let (sender, mut events) = tokio::sync::mpsc::unbounded_channel();
+    let sink: Sink = Arc::new(move |batch| sender.send(batch.to_vec()).map_err(io::Error::other));
+    let group = Group::new("test");
+    let audit = Audit::start_with_default_policy(&Options::default(), Some(sink), &group).expect("starts");
+
+    let record = audit.begin(&http::Request::new(Body::empty())).expect("recorded");
+    let ann = UserInfo { name: "ann".into(), ..UserInfo::default() };
+    record.received(&ann, &info("delete", "pods")).await.expect("received");
+    drop(record);
+
+    let batch = clock::timeout(Duration::from_secs(60), events.recv()).await.ok().flatten().expect("a batch");
+    let event: Value = serde_json::from_slice(&batch[0].1).expect("JSON");
+    assert_eq!(
+        json!([batch.len(), event["stage"], event["responseStatus"]["code"]]),
+        json!([1, "ResponseComplete", 504])
+    );
 }
