@@ -169,8 +169,7 @@ impl Reader {
             async |path: String| self.access.get_within(path, REQUEST_TIMEOUT).await.is_ok_and(|(code, _)| code == 404);
         match &args.namespace {
             _ if args.audit && is_missing("/pintle/v1/records/audit".to_owned()).await => {
-                "This server retains no audit log. Set `security: audit-policy-file` in the servers' configuration."
-                    .to_owned()
+                "This server retains no audit log. Set `default-audit: true` in the servers' configuration.".to_owned()
             }
             Some(name) if is_missing(format!("/api/v1/namespaces/{}", segment(name))).await => {
                 format!(
@@ -307,7 +306,18 @@ fn change(labels: &Labels, line: &str) -> Option<String> {
     let change = pintle_api::codec::parse_untrusted(line.as_bytes()).ok()?;
     let [user, verb, name] = ["/user", "/verb", "/name"].map(|field| plain(text(&change, field)));
     let place = labels.get("namespace").map(|namespace| format!(" in {namespace}")).unwrap_or_default();
-    Some(format!("{user} {verb}d {}/{name}{place}", labels.get("resource")?))
+
+    let mut sentence = format!("{user} {verb}d {}/{name}{place}", labels.get("resource")?);
+    if let Some(impersonator) = change["impersonator"].as_str() {
+        sentence = format!("{} as {sentence}", plain(impersonator));
+    }
+    if let Some(subresource) = change["subresource"].as_str() {
+        sentence += &format!(" through {}", plain(subresource));
+    }
+    if change["unconfirmed"] == true {
+        sentence += " (unconfirmed: the request was cancelled or timed out)";
+    }
+    Some(sentence)
 }
 
 /// Returns the lines of `streams` that follow those in `printed`, in order, and the timestamps of all lines.

@@ -200,7 +200,8 @@ impl Registry {
         let extra = &review.extra;
         let write =
             Write { key: store_key, expected: 0, value: Some(draft.value()), lease, extra, fence: options.fence };
-        let written = self.write_draft(write, &draft).await?;
+        let change = || (Action::Create, draft.at(0));
+        let written = self.record_if_unconfirmed((kind, ""), options, change, self.write_draft(write, &draft)).await?;
         review.written(written.revision);
         Ok(Ok(written))
     }

@@ -5,12 +5,13 @@
 //! rest, is never part of it.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use indexmap::IndexMap;
 use jiff::Timestamp;
+use pintle_api::codec;
 use pintle_api::kinds::Kind;
 use pintle_base::clock;
 use serde::Serialize;
@@ -19,10 +20,14 @@ use serde_json::value::{RawValue, to_raw_value};
 use tokio::sync::mpsc;
 
 use super::{Registry, WriteOptions};
+use crate::auth::audit;
 use crate::auth::authz::node::NODES_GROUP;
 use crate::limits;
 use crate::storage::keys;
+use crate::storage::lister::{NAMESPACES, uid_of};
+use crate::storage::transaction::Refused;
 use crate::storage::watch_cache::Object;
+use crate::types::UserInfo;
 
 /// Resources that change all the time without anybody's decision.
 const NOISY: [(&str, &str); 5] = [
@@ -64,8 +69,13 @@ pub struct Change {
     /// The object before a deletion, and otherwise after the write.
     object: Arc<Object>,
     action: Action,
+    /// The object's Namespace at the time of the write.
+    namespace: Option<Arc<Object>>,
+    subresource: String,
     user: String,
+    impersonator: Option<String>,
     manager: String,
+    outcome: Outcome,
     is_confidential: bool,
 }
 
@@ -73,6 +83,23 @@ pub(super) enum Action {
     Create,
     Update { before: Arc<Object> },
     Delete,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Committed,
+    Unknown,
+}
+
+/// Runs a function on drop, unless that was taken out.
+struct OnDrop<F: FnOnce()>(Option<F>);
+
+impl<F: FnOnce()> Drop for OnDrop<F> {
+    fn drop(&mut self) {
+        if let Some(function) = self.0.take() {
+            function();
+        }
+    }
 }
 
 impl Registry {
@@ -83,24 +110,67 @@ impl Registry {
         changes
     }
 
+    /// Records a committed write to a kind and subresource.
     pub(super) fn record(
+        &self,
+        target: (&Arc<Kind>, &str),
+        action: Action,
+        object: &Arc<Object>,
+        options: &WriteOptions,
+    ) {
+        self.enqueue(target, action, object, options, Outcome::Committed);
+    }
+
+    /// Awaits `write`, and records `change` as unconfirmed if the write times out or is cancelled. It may be committed
+    /// all the same, so a client could otherwise hide a change by disconnecting.
+    pub(super) async fn record_if_unconfirmed<T>(
+        &self,
+        target: (&Arc<Kind>, &str),
+        options: &WriteOptions,
+        change: impl FnOnce() -> (Action, Arc<Object>),
+        write: impl Future<Output = Result<T, Refused>>,
+    ) -> Result<T, Refused> {
+        let mut guard = OnDrop(Some(|| {
+            let (action, object) = change();
+            self.enqueue(target, action, &object, options, Outcome::Unknown);
+        }));
+
+        let result = write.await;
+        if !matches!(&result, Err(Refused::Failed(status)) if status.code == 504) {
+            guard.0.take();
+        }
+        result
+    }
+
+    fn enqueue(
         &self,
         (kind, subresource): (&Arc<Kind>, &str),
         action: Action,
         object: &Arc<Object>,
         options: &WriteOptions,
+        outcome: Outcome,
     ) {
-        let Some(history) = self.inner.history.get().filter(|_| is_recorded(kind, subresource, &action, options))
-        else {
+        let Some(history) = self.inner.history.get() else { return };
+        if options.dry_run || NOISY.contains(&(kind.group(), kind.resource())) {
             return;
-        };
+        }
+        let impersonator = audit::impersonator(&options.user);
+        let author = Author::of(&options.user, impersonator.is_some());
+        if !is_recorded(kind, subresource, &action, object, author) {
+            return;
+        }
+
         let key = keys::store_key(kind, object.namespace(), object.name());
         let change = Change {
             at: Timestamp::try_from(clock::wall()).unwrap_or_default().as_nanosecond() as i64,
             kind: Arc::clone(kind),
             object: Arc::clone(object),
             action,
+            namespace: NAMESPACES.kind().and_then(|kind| self.cache().get(kind, "", object.namespace())),
+            subresource: subresource.to_owned(),
             user: options.user.name.clone(),
+            impersonator,
+            outcome,
             manager: options.field_manager.clone(),
             is_confidential: is_secret(kind) || self.cache().encryption.covers(key.as_ref()),
         };
@@ -113,12 +183,50 @@ impl Registry {
     }
 }
 
-fn is_recorded(kind: &Kind, subresource: &str, action: &Action, options: &WriteOptions) -> bool {
-    let is_automatic = CONTROL_PLANE.contains(&options.user.name.as_str()) || options.user.in_group(NODES_GROUP);
-    let is_new_pod = matches!(action, Action::Create) && kind.resource() == "pods";
-    let is_noisy = NOISY.contains(&(kind.group(), kind.resource()));
-    // Of automatic writes, those of an autoscaler change what a user has set.
-    (subresource == "scale" || !is_automatic) && !(options.dry_run || subresource == "status" || is_new_pod || is_noisy)
+#[derive(Clone, Copy)]
+enum Author {
+    User,
+    Node,
+    ControlPlane,
+}
+
+impl Author {
+    fn of(user: &UserInfo, is_impersonated: bool) -> Self {
+        if is_impersonated {
+            Self::User
+        } else if CONTROL_PLANE.contains(&user.name.as_str()) {
+            Self::ControlPlane
+        } else if user.in_group(NODES_GROUP) {
+            Self::Node
+        } else {
+            Self::User
+        }
+    }
+}
+
+fn is_recorded(kind: &Kind, subresource: &str, action: &Action, object: &Object, author: Author) -> bool {
+    match (author, action) {
+        // Of its writes, those of an autoscaler change what a user has set.
+        (Author::ControlPlane, _) => subresource == "scale",
+        (_, Action::Update { before }) if subresource == "status" => differs(&before.text(false), &object.text(false)),
+        (_, Action::Update { .. }) | (Author::User, Action::Delete) => true,
+        (Author::User, Action::Create) => !(kind.group().is_empty() && kind.resource() == "pods"),
+        (Author::Node, _) => false,
+    }
+}
+
+/// Whether two states differ in a field that the history keeps.
+fn differs(before: &[u8], after: &[u8]) -> bool {
+    let (Some(before), Some(after)) = (without(before, OMITTED), without(after, OMITTED)) else { return true };
+    if before.get() == after.get() {
+        return false;
+    }
+
+    // The order of the fields may be all that has changed.
+    match [before, after].map(|json| codec::parse_untrusted(json.get().as_bytes())) {
+        [Ok(before), Ok(after)] => before != after,
+        _ => true,
+    }
 }
 
 fn is_secret(kind: &Kind) -> bool {
@@ -131,6 +239,16 @@ impl Change {
         self.object.namespace()
     }
 
+    /// Internal. The UID of the namespace of each change; empty if there was none.
+    #[doc(hidden)]
+    pub fn namespace_uids(changes: &[Self]) -> Vec<String> {
+        let mut decoded = HashMap::new();
+        let mut uid = |namespace: &Arc<Object>| {
+            decoded.entry(Arc::as_ptr(namespace)).or_insert_with(|| uid_of(&namespace.tree()).to_owned()).clone()
+        };
+        changes.iter().map(|change| change.namespace.as_ref().map(&mut uid).unwrap_or_default()).collect()
+    }
+
     /// The change as a line of JSON. A creation has no content: the next change has it as `before`.
     pub fn line(&self) -> String {
         let (verb, before, after) = match &self.action {
@@ -138,8 +256,16 @@ impl Change {
             Action::Update { before } => ("update", Some(before), Some(&self.object)),
             Action::Delete => ("delete", Some(&self.object), None),
         };
-        let mut line =
-            Line { name: self.object.name(), verb, user: &self.user, manager: &self.manager, ..Line::default() };
+        let mut line = Line {
+            name: self.object.name(),
+            verb,
+            user: &self.user,
+            impersonator: self.impersonator.as_deref(),
+            manager: &self.manager,
+            subresource: &self.subresource,
+            unconfirmed: self.outcome == Outcome::Unknown,
+            ..Line::default()
+        };
         if let Some((before, after)) = before.zip(after).filter(|_| is_secret(&self.kind)) {
             line.keys = Some(changed_keys(&before.tree()["data"], &after.tree()["data"]));
         }
@@ -160,7 +286,13 @@ struct Line<'a> {
     name: &'a str,
     verb: &'a str,
     user: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    impersonator: Option<&'a str>,
     manager: &'a str,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    subresource: &'a str,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    unconfirmed: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     keys: Option<BTreeSet<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -208,5 +340,12 @@ mod tests {
         );
         let odd = json!({"metadata": {"annotations": null}});
         assert_eq!(declared(&odd), Some(odd.to_string()));
+    }
+
+    #[test]
+    fn status_and_field_order_are_no_difference() {
+        let before = br#"{"metadata":{"name":"a","uid":"u","resourceVersion":"1"},"status":1}"#;
+        assert!(!differs(before, br#"{"metadata":{"uid":"u","name":"a","resourceVersion":"2"},"status":2}"#));
+        assert!(differs(before, br#"{"metadata":{"name":"a","uid":"u","labels":{"a":"b"}},"status":1}"#));
     }
 }

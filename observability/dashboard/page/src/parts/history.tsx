@@ -13,7 +13,7 @@ const PAGE = 30;
 const VERBS = { create: "created", update: "changed", delete: "deleted" };
 const OMITTED: Record<string, string> = { confidential: "Its content is confidential, and is not retained.", "too large": "Its content is too large to be retained." };
 
-type Change = { name: string; verb: keyof typeof VERBS; user: string; manager: string; before?: Resource; after?: Resource; keys?: string[]; omitted?: string };
+type Change = { name: string; verb: keyof typeof VERBS; user: string; impersonator?: string; manager: string; subresource?: string; unconfirmed?: boolean; before?: Resource; after?: Resource; keys?: string[]; omitted?: string };
 type Subject = { kind: Kind; namespace: string; name: string; path: string; route: Route; current?: Resource };
 
 /** Returns a retained state without the fields that the server sets. */
@@ -53,12 +53,14 @@ export function History(subject: Subject) {
         return (
           <>
             {!all.length && <p class="quiet">No retained changes that you may read. Those of controllers are not recorded, and new ones take a few seconds to arrive.</p>}
-            {all.map(({ at, verb, user, manager, before, after, keys, omitted }) => (
+            {all.map(({ at, verb, user, impersonator, manager, subresource, unconfirmed, before, after, keys, omitted }) => (
               <article class="trouble" key={`${at}`}>
                 <p>
-                  <span class="cause">{plain(user)} {VERBS[verb]} it</span> <span class="quiet">{moment(millisecondsOf(at))}{manager && `, with ${plain(manager)}`}</span>{" "}
+                  <span class="cause">{impersonator && `${plain(impersonator)} as `}{plain(user)} {VERBS[verb]} it{subresource && ` through ${plain(subresource)}`}</span>{" "}
+                  <span class="quiet">{moment(millisecondsOf(at))}{manager && `, with ${plain(manager)}`}</span>{" "}
                   {before && mayRestore && <button onClick={() => restore(before)}>Restore the state before</button>}
                 </p>
+                {unconfirmed && <p class="quiet">The request was cancelled or timed out, so the change may not have been stored.</p>}
                 {!!keys?.length && <p>Changed keys: {keys.join(", ")}</p>}
                 {omitted && <p class="quiet">{OMITTED[omitted]}</p>}
                 {after && <Diff before={text(before)} after={text(after)} />}
