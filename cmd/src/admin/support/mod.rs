@@ -1,10 +1,13 @@
 //! `pintle support-bundle`: one archive with the state and the logs that a bug report needs.
 //!
-//! Invariant: only allowlisted items are collected, and no Secret, ConfigMap, key or pod spec is among them. Items that
-//! cannot be collected are listed in `errors.txt`, since a broken cluster is the usual case.
+//! Invariant: only allowlisted items are collected, and [`redact`] removes the text that a workload can choose from
+//! them. Items that cannot be collected are listed in `errors.txt`, since a broken cluster is the usual case.
+
+mod redact;
 
 use std::fs;
 use std::io::{Read, Seek, SeekFrom};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
@@ -19,7 +22,7 @@ use pintle_common::exit::{self, Exit};
 use pintle_common::progress::{Output, Progress};
 use pintle_local::state::{DEFAULT, Layout};
 use regex::Regex;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::access::{Access, AccessArgs};
 use crate::init::SERVICE_DIRECTORY;
@@ -112,13 +115,16 @@ pub(crate) async fn run(args: SupportArgs) -> Result<()> {
 
     write_archive(&collector.scratch.join(""), &file).with_context(|| format!("write {}", file.display()))?;
     println!("{}", file.display());
-    eprintln!("It holds names, addresses and logs, and no Secrets or keys. Read it before you share it.");
+    eprintln!(
+        "It holds names, addresses and pintle's logs, and no Secrets, keys or output of pods. Read it before you share it."
+    );
     Ok(())
 }
 
-/// Packs the content of `directory` into a new `.tar.gz` file.
+/// Packs the content of `directory` into a new `.tar.gz` file that only its owner can read.
 fn write_archive(directory: &Path, file: &Path) -> Result<()> {
-    let mut archive = tar::Builder::new(GzEncoder::new(fs::File::create_new(file)?, Compression::default()));
+    let file = fs::File::options().write(true).create_new(true).mode(0o600).open(file)?;
+    let mut archive = tar::Builder::new(GzEncoder::new(file, Compression::default()));
     archive.append_dir_all(".", directory)?;
     archive.into_inner()?.finish()?;
     Ok(())
@@ -128,22 +134,14 @@ async fn document(access: &Access, path: &str) -> Result<String> {
     let (code, body) = access.get_within(path.to_owned(), REQUEST_TIMEOUT).await.map_err(super::refused)?;
     // A failing readiness check is what the reader wants to see.
     ensure!(code.is_success() || path.starts_with("/readyz"), "HTTP {code}");
-    let Ok(mut value) = pintle_api::codec::parse_untrusted(&body) else {
+    if path == "/metrics" || path.starts_with("/readyz") {
         return Ok(String::from_utf8_lossy(&body).into());
-    };
-    let is_pods = value["kind"] == "PodList";
-    value.get_mut("items").and_then(Value::as_array_mut).into_iter().flatten().for_each(|item| trim(item, is_pods));
-    Ok(serde_json::to_string_pretty(&value)?)
-}
+    }
 
-/// Drops annotations, which may repeat a whole manifest, and pod specs, which have passwords in `env` and `args`.
-fn trim(object: &mut Value, is_pod: bool) {
-    if let Some(metadata) = object["metadata"].as_object_mut() {
-        metadata.retain(|key, _| key != "annotations" && key != "managedFields");
-    }
-    if is_pod {
-        object["spec"] = json!({"nodeName": object["spec"]["nodeName"]});
-    }
+    // What cannot be parsed cannot be redacted.
+    let mut value = pintle_api::codec::parse_untrusted(&body).map_err(|_| anyhow!("the response cannot be parsed"))?;
+    redact::list(&mut value);
+    Ok(serde_json::to_string_pretty(&value)?)
 }
 
 fn collect_machine(collector: &mut Collector, layout: &Layout) -> Result<()> {
@@ -158,14 +156,15 @@ fn collect_machine(collector: &mut Collector, layout: &Layout) -> Result<()> {
         if config.exists() {
             collector.add(&format!("{role}.yaml"), configuration(&config))?;
             let unit = format!("--unit=pintle-{role}");
-            let journal = output(Command::new("journalctl").args([&unit, "--no-pager", "--lines", LOG_LINES]));
-            collector.add(&format!("{role}.log"), journal)?;
+            let journal =
+                output(Command::new("journalctl").args([&unit, "--no-pager", "--output=cat", "--lines", LOG_LINES]));
+            collector.add(&format!("{role}.log"), journal.map(|log| redact::log(&log)))?;
         }
     }
     let Some(state) = layout.load()? else { return Ok(()) };
     for name in state.servers.iter().map(|server| &server.name).chain(state.agents.iter().map(|agent| &agent.name)) {
         collector.add(&format!("{name}.yaml"), configuration(&layout.member(name).join("config.yaml")))?;
-        collector.add(&format!("{name}.log"), tail(&layout.log(name)))?;
+        collector.add(&format!("{name}.log"), tail(&layout.log(name)).map(|log| redact::log(&log)))?;
     }
     Ok(())
 }
