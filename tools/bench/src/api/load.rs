@@ -173,7 +173,11 @@ impl Generator {
             Work::Apply => ApiRequest {
                 method: "PATCH",
                 path: format!("{path}/{name}?fieldManager=bench-apply&force=true"),
-                body: Some(("application/apply-patch+yaml", self.kind.object(key, step + 1))),
+                // A value of an earlier measurement would make this a no-op.
+                body: Some((
+                    "application/apply-patch+yaml",
+                    self.kind.object(key, self.run as u64 * 1_000_000 + step + 1),
+                )),
             },
         }
     }

@@ -1,5 +1,5 @@
 //! `bench api`: compares this API server with kube-apiserver (plus its controller manager and etcd), on the same
-//! machine and with the same clients.
+//! machine and with the same clients. With `--defaults`, it compares pintle with and without the security defaults.
 //!
 //! Every result is reported for both systems, and each starts with fresh data. Requests are measured on the two systems
 //! alternately, so that changes in the machine's speed affect both.
@@ -25,11 +25,13 @@ use self::objects::{Kind, PER_NAMESPACE};
 use self::report::{Line, Report};
 use self::systems::{ControlPlane, System};
 use super::directory::Directory;
-use super::stats::{Stats, median};
+use super::stats::{Stats, median, medians};
 use super::{or_interrupted, usage, write_json};
 
 /// The pause between measurements, so that one does not affect the next.
 const COOL_DOWN: Duration = Duration::from_millis(300);
+/// The time in which the audit events of a measurement reach the archive, whose CPU time is part of their cost.
+const RETENTION_DELAY: Duration = Duration::from_secs(2);
 /// The idle time after which a server counts as settled.
 const SETTLED: Duration = Duration::from_secs(20);
 /// The number of clients that create CRDs concurrently.
@@ -43,8 +45,14 @@ const CRD_CLIENTS: usize = 8;
     system's temporary directory (TMPDIR).")]
 pub struct Args {
     /// Directory of the kube-apiserver and kube-controller-manager binaries to compare with
-    #[arg(long, value_name = "DIRECTORY")]
-    against: PathBuf,
+    #[arg(long, value_name = "DIRECTORY", required_unless_present = "defaults")]
+    against: Option<PathBuf>,
+    /// Compare pintle with and without the audit log and the encryption that a new cluster has
+    #[arg(long, conflicts_with_all = ["against", "etcd"])]
+    defaults: bool,
+    /// Repeat each request measurement this often, and report the medians
+    #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
+    rounds: u16,
     /// The etcd binary for kube-apiserver: a path, or a name in PATH
     #[arg(long, default_value = "etcd", value_name = "PROGRAM")]
     etcd: PathBuf,
@@ -129,12 +137,17 @@ pub async fn run(args: Args, templates: Templates) -> Result<()> {
 }
 
 async fn compare(args: Args, templates: Templates) -> Result<()> {
-    let systems =
-        [System::Pintle(templates), System::Upstream { programs: args.against.clone(), etcd: args.etcd.clone() }];
-    let version = systems[1].version()?;
+    let (systems, mut report) = match args.against.clone() {
+        Some(programs) => {
+            let upstream = System::Upstream { programs, etcd: args.etcd.clone() };
+            let report = Report::new(&upstream.version()?);
+            ([System::Pintle(templates), upstream], report)
+        }
+        None => ([System::Defaults(templates), System::Pintle(templates)], Report::of_defaults()),
+    };
     let root = Directory::new(std::env::temp_dir().join(format!("pintle-bench-api-{}", std::process::id())))?;
-    println!("pintle {} against {version}", pintle_base::build::version());
-    let mut report = Report::new(&version);
+    println!("{}", report.title);
+
     if Row::OF_REQUESTS.iter().any(|(row, _)| args.has(*row)) {
         let [ours, theirs] = requests(&systems, &root.0, &args).await?;
         report.add(ours, theirs);
@@ -203,16 +216,15 @@ async fn requests(systems: &[System; 2], root: &Path, args: &Args) -> Result<[Ve
         for kind in args.kinds() {
             let label = format!("{} {}", row.name(), kind.label());
             for &clients in &args.clients {
-                for ((system, plane), lines) in systems.iter().zip(&planes).zip(&mut lines) {
+                let both = measure_both(systems, &planes, args, (work, kind), clients, lines[0].len()).await;
+                let both = both.with_context(|| format!("{label} by {clients} clients"))?;
+                for ((system, stats), lines) in systems.iter().zip(both).zip(&mut lines) {
                     let name = system.name();
-                    let stats = measure(plane, args, (work, kind), clients, lines.len()).await;
-                    let stats = stats.with_context(|| format!("{label} by {clients} clients with {name}"))?;
                     let Stats { per_second, p99_ms, .. } = stats;
                     eprintln!(
                         "    {label:<16} {clients:>4} clients {name:<8} {per_second:>9.0}/s  p99 {p99_ms:>8.2} ms"
                     );
                     lines.push(Line::Requests { label: label.clone(), clients, stats });
-                    clock::sleep(COOL_DOWN).await;
                 }
             }
         }
@@ -235,6 +247,27 @@ async fn filled(system: &System, root: &Path, args: &Args) -> Result<ControlPlan
     Ok(plane)
 }
 
+/// Returns the medians of each system. They take turns to go first, so that neither always follows the other's load.
+async fn measure_both(
+    systems: &[System; 2],
+    planes: &[ControlPlane],
+    args: &Args,
+    request: (Work, Kind),
+    clients: usize,
+    line: usize,
+) -> Result<[Stats; 2]> {
+    let rounds = usize::from(args.rounds);
+    let mut runs = [Vec::new(), Vec::new()];
+    for run in line * rounds..(line + 1) * rounds {
+        for index in [run % 2, 1 - run % 2] {
+            runs[index]
+                .push(measure(&planes[index], args, request, clients, run).await.context(systems[index].name())?);
+            clock::sleep(COOL_DOWN).await;
+        }
+    }
+    Ok(runs.map(|runs| medians(&runs).unwrap_or_default()))
+}
+
 async fn measure(
     plane: &ControlPlane,
     args: &Args,
@@ -245,6 +278,9 @@ async fn measure(
     let (me, time) = (i32::try_from(std::process::id())?, Duration::from_secs(args.seconds));
     let (before, own) = (plane.usage(), usage::seconds(me));
     let measurement = load::run(work, kind, &plane.address, clients, time, args.objects, run).await?;
+    if args.defaults && !matches!(work, Work::Get | Work::List) {
+        clock::sleep(RETENTION_DELAY).await;
+    }
     let (after, own_after) = (plane.usage(), usage::seconds(me));
     let count = measurement.samples.len().max(1) as f64;
     Ok(Stats {

@@ -36,14 +36,52 @@ fn columns() -> impl Iterator<Item = &'static Column> {
 /// The results of both systems, pintle's first.
 #[derive(Default)]
 pub struct Report {
-    title: String,
+    pub title: String,
+    heading: &'static str,
+    names: [&'static str; 2],
+    /// What the two values of a cell are.
+    legend: &'static str,
+    command: &'static str,
     requests: Vec<(String, usize, [Stats; 2])>,
     singles: Vec<(String, [f64; 2])>,
 }
 
 impl Report {
     pub fn new(version: &str) -> Self {
-        Self { title: format!("pintle {} against {version}", pintle_base::build::version()), ..Self::default() }
+        Self {
+            title: format!("pintle {} against {version}", pintle_base::build::version()),
+            heading: "The API beside kube-apiserver",
+            names: ["pintle", "upstream"],
+            legend: "pintle / upstream, which is kube-apiserver, kube-controller-manager and etcd together. Neither \
+                     audits or encrypts",
+            command: "make bench-api",
+            ..Self::default()
+        }
+    }
+
+    pub fn of_defaults() -> Self {
+        Self {
+            title: format!("pintle {} with and without its security defaults", pintle_base::build::version()),
+            heading: "The cost of the security defaults",
+            names: ["defaults", "pintle"],
+            legend: "with / without the audit log and encryption at rest",
+            command: "make bench-api BENCH_API=--defaults",
+            ..Self::default()
+        }
+    }
+
+    /// A paragraph with the geometric means of the ratios, which vary far less than a single one.
+    fn summary(&self) -> String {
+        if self.requests.is_empty() {
+            return String::new();
+        }
+        let mean = |value: fn(&Stats) -> f64| {
+            let logarithms = self.requests.iter().map(|(_, _, [ours, theirs])| (value(ours) / value(theirs)).ln());
+            (logarithms.sum::<f64>() / self.requests.len() as f64).exp()
+        };
+        let throughput = mean(|stats| stats.per_second);
+        let cpu = mean(|stats| stats.cpu_us);
+        format!("\nGeometric mean of the ratios: {throughput:.3} for req/s, {cpu:.3} for CPU per request.\n")
     }
 
     /// Adds the results of both systems, which must be in the same order.
@@ -71,6 +109,7 @@ impl Report {
                     writeln!(text, "    {name:<12} {ours:>10.digits$} {theirs:>10.digits$} {:>7}", part(ours, theirs));
             }
         }
+        text += &self.summary();
         for (label, [ours, theirs]) in &self.singles {
             let _ = writeln!(text, "{label:<56} {ours:>10.2} {theirs:>10.2} {:>7}", part(*ours, *theirs));
         }
@@ -79,16 +118,15 @@ impl Report {
 
     pub fn markdown(&self) -> String {
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-        let mut text = format!(
-            "# The API beside kube-apiserver\n{}, one server each and the clients on {cores} cores. `make bench-api`:\n",
-            self.title
-        );
+        let Self { title, heading, names: [first, second], legend, command, .. } = self;
+        let mut text =
+            format!("# {heading}\n{title}, one server each and the clients on {cores} cores. `{command}`:\n");
         if !self.requests.is_empty() {
             let names: Vec<&str> = columns().map(|(name, ..)| *name).collect();
             let names = names.join(" | ");
             let _ = write!(
                 text,
-                "\nEach cell: pintle / upstream, which is kube-apiserver, kube-controller-manager and etcd together. `client us` is the\n\
+                "\nEach cell: {legend}. `client us` is the\n\
                  benchmark's own CPU, on the same cores.\n\n| request | clients | ratio of req/s | {names} |\n|---|---|---|{}\n",
                 "---|".repeat(columns().count())
             );
@@ -101,8 +139,9 @@ impl Report {
             let cells: Vec<String> = columns().map(cell).collect();
             let _ = writeln!(text, "| {label} | {clients} | {ratio} | {} |", cells.join(" | "));
         }
+        text += &self.summary();
         if !self.singles.is_empty() {
-            text += "\n| measure | pintle | upstream | ratio |\n|---|---|---|---|\n";
+            text += &format!("\n| measure | {first} | {second} | ratio |\n|---|---|---|---|\n");
         }
         for (label, [ours, theirs]) in &self.singles {
             let _ = writeln!(text, "| {label} | {ours:.2} | {theirs:.2} | {} |", part(*ours, *theirs));
@@ -111,6 +150,7 @@ impl Report {
     }
 
     pub fn json(&self) -> Value {
+        let [first, second] = self.names;
         let stats = |stats: &Stats| -> Value {
             columns().map(|(_, name, _, value)| ((*name).to_owned(), json!(value(stats)))).collect()
         };
@@ -118,11 +158,10 @@ impl Report {
             .requests
             .iter()
             .map(|(label, clients, [ours, theirs])| {
-                json!({"what": label, "clients": clients, "pintle": stats(ours), "upstream": stats(theirs)})
+                json!({"what": label, "clients": clients, first: stats(ours), second: stats(theirs)})
             })
             .collect();
-        let single =
-            |(label, [ours, theirs]): &(String, [f64; 2])| json!({"what": label, "pintle": ours, "upstream": theirs});
+        let single = |(label, [ours, theirs]): &(String, [f64; 2])| json!({"what": label, first: ours, second: theirs});
         json!({"title": self.title, "requests": requests, "singles": self.singles.iter().map(single).collect::<Vec<_>>()})
     }
 }

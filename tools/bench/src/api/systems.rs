@@ -1,5 +1,6 @@
 //! The two control planes under comparison: a pintle server, which includes scheduler, controllers and store; and
-//! kube-apiserver with kube-controller-manager and etcd. Both use TLS and the same administrator certificate.
+//! kube-apiserver with kube-controller-manager and etcd. Both use TLS and the same administrator certificate, and
+//! neither audits or encrypts. A third system, pintle as a new cluster has it, does both.
 //!
 //! Dropping a [`ControlPlane`] removes its processes and data. Only processes started here are killed, by pid.
 
@@ -34,8 +35,10 @@ const SERVICES: &str = "10.96.0.0/16";
 
 #[derive(Clone, Debug)]
 pub enum System {
-    /// This binary.
+    /// This binary, without an audit log and encryption at rest.
     Pintle(Templates),
+    /// This binary, with the defaults of a new cluster.
+    Defaults(Templates),
     /// The directory with kube-apiserver and kube-controller-manager, and an etcd.
     Upstream { programs: PathBuf, etcd: PathBuf },
 }
@@ -44,6 +47,7 @@ impl System {
     pub fn name(&self) -> &'static str {
         match self {
             Self::Pintle(_) => "pintle",
+            Self::Defaults(_) => "defaults",
             Self::Upstream { .. } => "upstream",
         }
     }
@@ -61,13 +65,17 @@ impl System {
     /// Starts it with its data below `root`, and waits until it serves and its controllers work.
     pub async fn start(&self, root: &Path) -> Result<ControlPlane> {
         let directory = Directory::new(root.join(self.name()))?;
-        let authority = Authority::load_or_create(&directory.0.join("pki"), "bench")?;
+        let has_defaults = matches!(self, Self::Defaults(_));
+        let create = if has_defaults { Authority::load_or_create_encrypting } else { Authority::load_or_create };
+        let authority = create(&directory.0.join("pki"), "bench")?;
         let subject = |name, organizations| Subject { common_name: name, organizations, names: &[] };
         let admin = authority.issue(&subject("bench", &["system:masters"]))?;
         let port = ports::several(4).context("no free ports")?;
         let address = |at: usize| SocketAddr::from((Ipv4Addr::LOCALHOST, port[at]));
         let programs = match self {
-            Self::Pintle(templates) => vec![pintle(&directory.0, *templates, [address(0), address(1), address(2)])?],
+            Self::Pintle(templates) | Self::Defaults(templates) => {
+                vec![pintle(&directory.0, *templates, has_defaults, [address(0), address(1), address(2)])?]
+            }
             Self::Upstream { programs, etcd } => {
                 upstream(&directory.0, programs, etcd, &authority, &admin, [address(0), address(1), address(2)])?
             }
@@ -79,7 +87,12 @@ impl System {
     }
 }
 
-fn pintle(directory: &Path, templates: Templates, [api, client, peer]: [SocketAddr; 3]) -> Result<Program> {
+fn pintle(
+    directory: &Path,
+    templates: Templates,
+    audits: bool,
+    [api, client, peer]: [SocketAddr; 3],
+) -> Result<Program> {
     let member = MemberConfig {
         name: "s1".into(),
         id: 1,
@@ -88,7 +101,7 @@ fn pintle(directory: &Path, templates: Templates, [api, client, peer]: [SocketAd
         peer: peer.to_string(),
         witness: false,
     };
-    let config = (templates.server)(ServerSettings {
+    let mut config = (templates.server)(ServerSettings {
         name: member.name.clone(),
         data_dir: directory.join("data"),
         pki_dir: directory.join("pki"),
@@ -102,6 +115,7 @@ fn pintle(directory: &Path, templates: Templates, [api, client, peer]: [SocketAd
         load_balancer_pool: Vec::new(),
         join: false,
     })?;
+    config["default-audit"] = audits.into();
     let path = directory.join("config.yaml");
     settings::update(&path, &config, settings::OF_SERVER)?;
     let program = std::env::current_exe().context("find this binary")?;
