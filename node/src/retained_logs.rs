@@ -29,7 +29,10 @@ impl RetainedLogs {
         let (logs, directory) = (logs.to_owned(), data_dir.join("log-spool"));
         let describe = move |namespace: &str, name: &str, uid: &str| {
             let pod = pods.get(&Key::new(namespace, name)).filter(|pod| pod.metadata.uid.as_deref() == Some(uid));
-            labels(name, pod.as_deref())
+            let mut labels = labels(name, pod.as_deref());
+            // Servers tell pods of the same name apart by it, and do not store it.
+            labels.insert("pod_uid".to_owned(), uid.to_owned());
+            labels
         };
         let start = move || {
             let spool = Arc::new(Spool::open(&directory, bytes)?);

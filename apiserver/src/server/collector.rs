@@ -17,6 +17,7 @@ use crate::context::Ctx;
 use crate::endpoints::flow_control::pacer::Pacer;
 use crate::endpoints::handlers::{Handler, Identity};
 use crate::protocol::request::{self, Query};
+use crate::storage::lister::NAMESPACES;
 use crate::subresources::connect::forward::{self, COLLECTOR, Idle};
 use crate::subresources::node_session::directory::{Directory, Read};
 use crate::types::{Body, Request, Response, UserInfo};
@@ -44,6 +45,12 @@ impl Collector {
     pub async fn of_node(&self, node: &str, path: &str, most: usize) -> Result<Bytes, Status> {
         self.pacer.wait().await;
         self.proxied("nodes", self.request(&format!("/api/v1/nodes/{node}/proxy{path}"))?, most).await
+    }
+
+    /// Internal. A Namespace from the cache that authorization reads, so it is as new as the RoleBindings in it.
+    #[doc(hidden)]
+    pub fn namespace(&self, name: &str) -> Option<Arc<Value>> {
+        Some(self.handler.ctx.cache.get(NAMESPACES.kind()?, "", name)?.tree())
     }
 
     /// The name of the server that holds the session of `node`, by a serializable read.

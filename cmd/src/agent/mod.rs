@@ -184,10 +184,10 @@ pub(crate) fn options(config: &AgentConfig) -> Result<NodeOptions> {
         }
         None => (),
     }
+    if let Some(size) = &config.log_spool_size {
+        options.log_spool_bytes = units::size("log-spool-size", size, 1 << 20)?;
+    }
     if config.runtime == Runtime::Cri {
-        if let Some(size) = &config.log_spool_size {
-            options.log_spool_bytes = units::size("log-spool-size", size, 1 << 20)?;
-        }
         options.pressure = pressure(config)?;
         options.reserved = reserved(config)?;
     }

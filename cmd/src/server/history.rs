@@ -25,9 +25,14 @@ async fn run(mut queue: mpsc::Receiver<Change>, records: Arc<Records>) {
     while queue.recv_many(&mut changes, BATCH).await > 0 {
         let (batch, records) = (std::mem::take(&mut changes), Arc::clone(&records));
         let store = move || {
-            let line = |change: &Change| (change.at, change.line());
-            let places = batch.iter().map(|change| [change.namespace(), change.kind.group(), change.kind.resource()]);
-            records.keep_changes(places.zip(batch.iter().map(line)).map(|(place, (at, line))| (place, at, line)))
+            let uids = Change::namespace_uids(&batch);
+            records.retain_changes(batch.iter().zip(&uids).map(|(change, uid)| {
+                (
+                    [change.namespace(), uid.as_str(), change.kind.group(), change.kind.resource()],
+                    change.at,
+                    change.line(),
+                )
+            }))
         };
         let stored = tokio::task::spawn_blocking(store).await.map_err(std::io::Error::other).flatten();
         if let (Err(error), false) = (&stored, is_failing) {

@@ -11,6 +11,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{Method, StatusCode};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use pintle_api::status::Status;
 use pintle_apiserver::Collector;
 use pintle_apiserver::endpoints::mounts::{Access, Mount};
@@ -52,7 +53,8 @@ pub struct Retention {
     metrics_size: Option<Amount>,
     /// Disk space for container logs; 0 retains none. Default: `2Gi`.
     logs_size: Option<Amount>,
-    /// Disk space for the audit log; 0 retains none. Default: `512Mi`.
+    /// Disk space for the audit log, and a quarter as much again for floods of events; 0 retains none.
+    /// Default: `512Mi`.
     audit_size: Option<Amount>,
     /// Disk space for events, and as much again for the object history; 0 retains neither. Default: `128Mi`.
     events_size: Option<Amount>,
@@ -235,6 +237,17 @@ impl pintle_collector::Server for Server {
 
     fn has_frequent_elections(&self) -> bool {
         self.parts.health.has_frequent_elections()
+    }
+
+    fn namespace(&self, name: &str) -> Option<ObjectMeta> {
+        let namespace = self.collector.namespace(name)?;
+        let field = |name: &str| namespace["metadata"][name].as_str();
+        Some(ObjectMeta {
+            uid: field("uid").map(str::to_owned),
+            resource_version: field("resourceVersion").map(str::to_owned),
+            creation_timestamp: field("creationTimestamp").and_then(|time| time.parse().ok()).map(Time),
+            ..ObjectMeta::default()
+        })
     }
 
     fn is_overloaded(&self) -> bool {

@@ -1,5 +1,6 @@
 //! Names of earlier releases, kept so that code written against them compiles.
 
+use std::io;
 use std::sync::Arc;
 
 use pintle_api::status::Status;
@@ -13,6 +14,16 @@ pub type Answer = Response;
 pub type Standing = Health;
 
 impl Records {
+    /// As [`Records::keep_audit`], for changes of objects. Each has its `[namespace, group, resource]`.
+    ///
+    /// # Errors
+    /// Writing to the file system fails.
+    pub fn keep_changes<'a>(&self, changes: impl Iterator<Item = ([&'a str; 3], i64, String)>) -> io::Result<()> {
+        self.retain_changes(
+            changes.map(|([namespace, group, resource], at, line)| ([namespace, "", group, resource], at, line)),
+        )
+    }
+
     #[doc(hidden)]
     #[deprecated(note = "renamed to `serve`")]
     pub async fn answer(

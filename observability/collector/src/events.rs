@@ -3,33 +3,42 @@
 //! The cursor is the resourceVersion of the last stored Event, so a server that was down for less than that hour misses
 //! only repetitions.
 
+use std::collections::HashMap;
 use std::error::Error;
 use std::sync::Arc;
 
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::Event;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
 use kube::api::{ListParams, WatchEvent, WatchParams};
 use pintle_base::clock;
+use pintle_client::Key;
 use pintle_client::json::Lenient;
 use pintle_client::object::resource_version;
 use serde_json::json;
 
 use crate::link::Payload;
-use crate::names::EVENTS;
+use crate::names::{EVENTS, UNKNOWN_UID};
+use crate::namespaces::{created, is_written_after};
 use crate::protocol::{Call, EventLine, Kind};
 use crate::storage::now_nanos;
 use crate::{Context, Records, limits};
 
 type Outcome<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
 
+/// Returns the namespace that has a name now.
+type Namespaces = Box<dyn Fn(&str) -> Option<ObjectMeta> + Send + Sync>;
+
 struct EventCollector {
+    namespaces: Namespaces,
     records: Arc<Records>,
     events: Api<Lenient<Event>>,
 }
 
 pub(crate) async fn run((records, cluster): Context) {
-    let collector = EventCollector { records, events: Api::all(cluster.clients.unfenced()) };
+    let events = Api::all(cluster.clients.unfenced());
+    let collector = EventCollector { records, events, namespaces: Box::new(move |name| cluster.namespace(name)) };
     let follow = async {
         loop {
             if let Err(error) = collector.follow().await {
@@ -112,13 +121,46 @@ impl EventCollector {
             return Err("the disk is nearly full".into());
         }
         let now = now_nanos();
-        let call = Call::AppendEvents { cursor, lines: events.iter().map(|event| line(event, now)).collect() };
+        let mut namespaces = HashMap::new();
+        let mut lines = Vec::new();
+        for event in events {
+            let mut line = line(event, now);
+            let namespace = namespaces.entry(line.namespace.clone()).or_insert_with_key(|name| (self.namespaces)(name));
+            if let Some(namespace) = namespace
+                && is_within(&self.events, &event.metadata, namespace).await?
+            {
+                line.namespace_uid = namespace.uid.clone().unwrap_or_default();
+            }
+            lines.push(line);
+        }
+
+        let call = Call::AppendEvents { cursor, lines };
         Ok(self.records.link.write::<()>(call, Payload::None, &|_| None).await.map_err(|status| status.message)?)
     }
 
     async fn cursor(&self) -> Outcome<String> {
         let call = Call::Cursor { kind: Kind::Events, source: EVENTS.to_owned() };
         Ok(self.records.link.get::<String>(call).await.map_err(|status| status.message)?)
+    }
+}
+
+/// Whether an Event is of `namespace`. A watch that resumes also replays those of an earlier one with its name.
+async fn is_within(events: &Api<Lenient<Event>>, event: &ObjectMeta, namespace: &ObjectMeta) -> Outcome<bool> {
+    if is_written_after(event, namespace) {
+        return Ok(true);
+    }
+    let seconds_later = created(event) - created(namespace);
+    if seconds_later.unsigned_abs() > limits::EVENT_CLOCK_SKEW.as_secs() {
+        return Ok(seconds_later > 0);
+    }
+
+    // The Events of an earlier namespace were deleted with it.
+    let key = Key::of(event);
+    match Api::<Event>::namespaced(events.clone().into_client(), &key.namespace).get_metadata(&key.name).await {
+        Ok(current) => Ok(current.metadata.uid == event.uid),
+        Err(kube::Error::Api(status)) if matches!(status.code, 429 | 503 | 504) => Err(kube::Error::Api(status).into()),
+        // No error about one Event may hold up the others.
+        Err(_) => Ok(false),
     }
 }
 
@@ -146,6 +188,7 @@ fn line(event: &Event, now: i64) -> EventLine {
     });
     EventLine {
         namespace: event.metadata.namespace.clone().unwrap_or_default(),
+        namespace_uid: UNKNOWN_UID.to_owned(),
         at: at.filter(|at| (1..=now).contains(at)).unwrap_or(now),
         text: line.to_string(),
     }
@@ -181,7 +224,8 @@ mod tests {
         });
         let directory = tempfile::tempdir().expect("directory");
         let records = Records::new(directory.path().into(), crate::Options::default());
-        let collector = EventCollector { records, events: Api::all(clients.unfenced()) };
+        let collector =
+            EventCollector { records, events: Api::all(clients.unfenced()), namespaces: Box::new(|_| None) };
         collector.store("7".to_owned(), &[Event::default()]).await.expect("stored");
         assert!(collector.follow().await.is_err());
         requests.lock().clone()
@@ -208,9 +252,32 @@ mod tests {
         });
         let directory = tempfile::tempdir().expect("directory");
         let records = Records::new(directory.path().into(), crate::Options::default());
-        let collector = EventCollector { records, events: Api::all(clients.unfenced()) };
+        let collector =
+            EventCollector { records, events: Api::all(clients.unfenced()), namespaces: Box::new(|_| None) };
 
         assert!(collector.follow().await.is_err());
         assert_eq!(collector.cursor().await.expect("a cursor"), "9");
+    }
+
+    #[tokio::test]
+    async fn replayed_event_does_not_join_the_next_namespace() {
+        let events = Api::all(crate::testing::clients(|_| json!({"metadata": {"uid": "exists"}})).unfenced());
+        let metadata = |uid: &str, version: &str, time: &str| -> ObjectMeta {
+            let created = format!("2026-01-01T{time}Z");
+            let metadata = json!({"namespace": "a", "name": "e", "uid": uid, "resourceVersion": version, "creationTimestamp": created});
+            serde_json::from_value(metadata).expect("metadata")
+        };
+        let namespace = metadata("", "10", "12:00:00");
+
+        for (uid, version, time, want) in [
+            ("gone", "11", "11:00:00", true),
+            ("gone", "9", "11:00:00", false),
+            ("gone", "9", "12:00:30", false),
+            ("exists", "9", "11:59:30", true),
+            ("gone", "9", "13:00:00", true),
+        ] {
+            let found = is_within(&events, &metadata(uid, version, time), &namespace).await.expect("an answer");
+            assert_eq!(found, want, "{uid} {version} {time}");
+        }
     }
 }

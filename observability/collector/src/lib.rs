@@ -20,7 +20,9 @@ mod gaps;
 mod limits;
 mod link;
 mod names;
+mod namespaces;
 mod permissions;
+mod placements;
 mod process;
 mod protocol;
 mod pull;
@@ -47,6 +49,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use parking_lot::Mutex;
 use pintle_api::status::Status;
 use pintle_base::clock;
@@ -74,6 +77,9 @@ pub use routes::{PATHS, QUERY_PATHS, Response};
 use startup::after_startup;
 use storage::{FailureLog, Storage};
 pub use targets::Target;
+
+/// The start of an audit event that the API server has found to exceed its user's budget.
+const AUDIT_OVERFLOW_PREFIX: &[u8] = br#"{"overflow":true,"#;
 
 /// Retention limits and alert thresholds. A size of 0 disables that kind of data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -179,6 +185,12 @@ pub trait Server: Send + Sync + 'static {
     fn has_frequent_elections(&self) -> bool {
         false
     }
+    /// Internal. The UID, resourceVersion and creation time of a namespace, at least as new as what authorization and
+    /// the reflectors know.
+    #[doc(hidden)]
+    fn namespace(&self, _name: &str) -> Option<ObjectMeta> {
+        None
+    }
     /// Whether nodes wait for this server.
     fn is_overloaded(&self) -> bool {
         false
@@ -244,7 +256,8 @@ pub struct Cluster {
 
 pub struct Records {
     options: Options,
-    storage: Storage,
+    storage: Arc<Storage>,
+    placements: Arc<placements::Placements>,
     link: Link,
     alerts: Mutex<alerts::Report>,
     reports: Mutex<reports::Reports>,
@@ -274,9 +287,19 @@ impl Records {
     }
 
     fn with(directory: PathBuf, options: Options, location: Location) -> Arc<Self> {
-        let (storage, queries) = (Storage::new(directory), Arc::new(Semaphore::new(limits::QUERIES)));
-        let (link, (alerts, reports, export, scrapes, recorder, started)) = (Link::new(location), Default::default());
-        Arc::new(Self { options, storage, link, alerts, reports, export, scrapes, recorder, started, queries })
+        Arc::new(Self {
+            options,
+            storage: Arc::new(Storage::new(directory)),
+            placements: Arc::default(),
+            link: Link::new(location),
+            alerts: Mutex::default(),
+            reports: Mutex::default(),
+            export: export::Export::default(),
+            scrapes: scrape::SharedScrapes::default(),
+            recorder: OnceLock::new(),
+            started: OnceCell::new(),
+            queries: Arc::new(Semaphore::new(limits::QUERIES)),
+        })
     }
 
     /// Opens the retained data and starts collecting in the background, until `group` stops.
@@ -287,12 +310,20 @@ impl Records {
         self.recorder
             .get_or_init(|| Recorder::start(cluster.clients.unfenced(), "pintle", cluster.server.name(), group));
         let (features, metrics) = (cluster.server.features(), self.retains(Kind::Metrics));
-        let tasks: [(_, _, fn(Context) -> BoxFuture<'static, ()>); 11] = [
+        if metrics || self.retains(Kind::Logs) {
+            self.placements.watch(cluster, self.retains(Kind::Logs));
+        }
+
+        let tasks: [(_, _, fn(Context) -> BoxFuture<'static, ()>); 13] = [
             ("alerts", true, |context| alerts::run(context).boxed()),
             ("kept-metrics", metrics, |context| after_startup(context, scrape::run).boxed()),
             ("kept-metrics-gaps", metrics, |context| after_startup(context, gaps::run).boxed()),
             ("kept-logs", self.retains(Kind::Logs), |context| after_startup(context, pull::of_nodes).boxed()),
             ("kept-audit", self.retains(Kind::Audit), |context| pull::of_servers(context, Kind::Audit).boxed()),
+            ("kept-audit-overflow", self.retains(Kind::Audit), |context| {
+                pull::of_servers(context, Kind::AuditOverflow).boxed()
+            }),
+            ("deleted-pods", self.retains(Kind::Logs), |context| placements::run(context).boxed()),
             ("kept-changes", self.retains(Kind::Changes), |context| pull::of_servers(context, Kind::Changes).boxed()),
             ("kept-events", self.retains(Kind::Events), |context| after_startup(context, events::run).boxed()),
             ("application-metrics", metrics && features.namespace_series > 0, |context| {
@@ -331,7 +362,7 @@ impl Records {
     /// the servers poll this one only every few minutes, and do not get the events from before a restart. Blocks.
     pub fn open_audit_spool(&self) {
         if self.retains(Kind::Audit)
-            && let Err(error) = self.storage.open_spool(Kind::Audit)
+            && let Err(error) = self.storage.open_spool(Kind::Audit).and(self.storage.open_spool(Kind::AuditOverflow))
         {
             tracing::warn!(%error, "cannot open the audit spool, will retry with the next audit event");
         }
@@ -343,9 +374,19 @@ impl Records {
     /// # Errors
     /// Writing to the file system fails.
     pub fn keep_audit(&self, events: &[(i64, Bytes)]) -> io::Result<()> {
-        let mut lines = Lines::default();
-        events.iter().for_each(|(at, text)| lines.push(*at, text));
-        self.storage.append(Kind::Audit, &Batch { streams: vec![Stream { labels: Arc::default(), lines }] })
+        let mut main = Lines::default();
+        let mut overflow = Lines::default();
+        for (at, text) in events {
+            let lines = if text.starts_with(AUDIT_OVERFLOW_PREFIX) { &mut overflow } else { &mut main };
+            lines.push(*at, text);
+        }
+
+        for (kind, lines) in [(Kind::Audit, main), (Kind::AuditOverflow, overflow)] {
+            if !lines.is_empty() {
+                self.storage.append(kind, &Batch { streams: vec![Stream { labels: Arc::default(), lines }] })?;
+            }
+        }
+        Ok(())
     }
 
     /// Opens the spool of this server's changes of objects, and returns whether they are retained. Blocks.
@@ -358,14 +399,18 @@ impl Records {
         self.retains(Kind::Changes)
     }
 
-    /// As [`Records::keep_audit`], for changes of objects. Each has its `[namespace, group, resource]`.
+    /// Internal. As [`Records::keep_audit`], for changes of objects. Each has its
+    /// `[namespace, namespace's UID, group, resource]`.
     ///
     /// # Errors
     /// Writing to the file system fails.
-    pub fn keep_changes<'a>(&self, changes: impl Iterator<Item = ([&'a str; 3], i64, String)>) -> io::Result<()> {
-        let stream = |(place, lines): ([&str; 3], Lines)| {
-            let labels =
-                ["namespace", "group", "resource"].into_iter().zip(place).filter(|(_, value)| !value.is_empty());
+    #[doc(hidden)]
+    pub fn retain_changes<'a>(&self, changes: impl Iterator<Item = ([&'a str; 4], i64, String)>) -> io::Result<()> {
+        let stream = |(place, lines): ([&str; 4], Lines)| {
+            let labels = ["namespace", names::NAMESPACE_UID, "group", "resource"]
+                .into_iter()
+                .zip(place)
+                .filter(|(_, value)| !value.is_empty());
             Stream { labels: Arc::new(labels.map(|(name, value)| (name.into(), value.into())).collect()), lines }
         };
         let (mut changes, mut streams, mut bytes) = (changes.peekable(), BTreeMap::<_, Lines>::new(), 0);

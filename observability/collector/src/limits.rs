@@ -8,8 +8,24 @@ pub const LEAST_BYTES: u64 = 8 << 20;
 pub const RESERVE_BYTES: u64 = 512 << 20;
 /// The size of the spool in which a server's audit events wait to be pulled: hours of a busy cluster.
 pub const AUDIT_SPOOL_BYTES: u64 = 64 << 20;
-/// The same for the changes of objects.
+/// The same for the changes of objects, and for audit events beyond their budget.
 pub const CHANGES_SPOOL_BYTES: u64 = 16 << 20;
+/// Audit events beyond their user's budget get one part in this many of the audit log's size, in addition to it.
+pub(crate) const AUDIT_OVERFLOW_SHARE: u64 = 4;
+/// The deleted pods whose late lines can still be verified, and the size of their journal.
+pub(crate) const DELETED_PODS: usize = 50_000;
+pub(crate) const JOURNAL_BYTES: u64 = 4 << 20;
+/// The pods in one page of lines that are verified: more than a node starts in the hour that a page can span.
+pub(crate) const PAGE_PODS: usize = 20_000;
+/// The pods in one append to the journal.
+pub(crate) const JOURNAL_BATCH: usize = 1000;
+/// Samples belong to a namespace from this long after its `creationTimestamp`, which is rounded down to a second and
+/// may be of another server's clock.
+pub(crate) const NAMESPACE_MARGIN: Duration = Duration::from_secs(5);
+/// If an Event and its namespace were created within this time, their timestamps do not prove which came first.
+pub(crate) const EVENT_CLOCK_SKEW: Duration = Duration::from_secs(60);
+/// The index of series may list those that ended this long before a query's range: more than the longest block.
+pub(crate) const INDEX_PRECISION: Duration = Duration::from_secs(50 * 3600);
 /// The delay before opening a storage directory is retried.
 pub const OPEN_RETRY: Duration = Duration::from_secs(30);
 /// The interval between syncs of an archive. Lines lost in a power cut are pulled again.

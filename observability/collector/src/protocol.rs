@@ -8,6 +8,7 @@
 //! 2. The databases send [`Message`]s. The server answers each [`Callback`] with one frame.
 //! 3. [`Message::Done`] is followed by a frame with the body.
 
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::{self, Read, Write};
 use std::ops::Range;
 
@@ -17,9 +18,12 @@ use pintle_metrics::series::Millis;
 use serde::{Deserialize, Serialize};
 
 use crate::names::Labels;
+use crate::namespaces::NamespaceId;
 use crate::{Options, Target, limits};
 
 pub(crate) type Parameters = Vec<(String, String)>;
+/// The names of the pods on a node, by namespace.
+pub(crate) type NodePods = BTreeMap<String, BTreeSet<String>>;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Call {
@@ -68,7 +72,8 @@ pub(crate) enum Call {
         kind: Kind,
         source: String,
     },
-    /// Stores the page of lines in the payload.
+    /// Stores the page of lines in the payload. Returns false, and stores nothing, if a [`Callback::Attribute`] got no
+    /// answer.
     AppendPage(Kind, Target),
     AppendEvents {
         cursor: String,
@@ -94,12 +99,15 @@ pub(crate) enum Kind {
     Metrics,
     Logs,
     Audit,
+    /// The audit events that exceed their user's budget.
+    AuditOverflow,
     Events,
     Changes,
 }
 
 impl Kind {
-    pub const ALL: [Self; 5] = [Self::Logs, Self::Audit, Self::Events, Self::Changes, Self::Metrics];
+    pub const ALL: [Self; 6] =
+        [Self::Logs, Self::Audit, Self::AuditOverflow, Self::Events, Self::Changes, Self::Metrics];
 
     /// The name of its directory.
     pub fn name(self) -> &'static str {
@@ -107,6 +115,7 @@ impl Kind {
             Self::Metrics => "metrics",
             Self::Logs => "logs",
             Self::Audit => "audit",
+            Self::AuditOverflow => "audit-overflow",
             Self::Events => "events",
             Self::Changes => "changes",
         }
@@ -118,6 +127,8 @@ impl Kind {
             Self::Metrics => options.metrics_bytes,
             Self::Logs => options.logs_bytes,
             Self::Audit => options.audit_bytes,
+            Self::AuditOverflow if options.audit_bytes == 0 => 0,
+            Self::AuditOverflow => options.audit_bytes.max(limits::LEAST_BYTES) / limits::AUDIT_OVERFLOW_SHARE,
             Self::Events | Self::Changes => options.events_bytes,
         }
     }
@@ -129,6 +140,8 @@ pub(crate) struct TargetScrape {
     pub seconds: f64,
     /// Without a response, the target is recorded as down.
     pub has_response: bool,
+    /// The pods about which a node may report.
+    pub pods: NodePods,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -150,6 +163,14 @@ pub(crate) struct Scope {
     pub sees_all: bool,
     pub at: Millis,
     pub budget: usize,
+    /// The time from which the samples of a namespace are its own, for the namespaces that the rules read.
+    pub starts: HashMap<String, Millis>,
+}
+
+impl Scope {
+    pub fn start_of(&self, namespace: &str) -> Millis {
+        self.starts.get(namespace).copied().unwrap_or(Millis::MIN)
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -217,6 +238,7 @@ impl ActiveAlert {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct EventLine {
     pub namespace: String,
+    pub namespace_uid: String,
     /// Nanoseconds since 1970.
     pub at: i64,
     pub text: String,
@@ -236,6 +258,26 @@ pub(crate) enum Callback {
     MayGet(String),
     /// Which CronJob owns this Job?
     CronJobOf { namespace: String, job: String },
+    /// Which namespace has this name now? The answer is a [`NamespaceId`].
+    Namespace(String),
+    /// Has the node that sent the lines run this pod? The answer is an [`Attribution`].
+    Attribute(PodClaim),
+}
+
+/// The pod that a node names as the source of a stream.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct PodClaim {
+    pub namespace: String,
+    pub name: String,
+    /// Agents of earlier releases send none.
+    pub uid: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Attribution {
+    /// The node has run the pod, in this namespace if that is known.
+    Verified(Option<NamespaceId>),
+    Unverified,
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {

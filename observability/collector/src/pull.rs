@@ -14,7 +14,7 @@ use tokio::sync::Semaphore;
 
 use crate::link::Payload;
 use crate::names::RECORDS;
-use crate::protocol::{Call, Callback, Kind};
+use crate::protocol::{Attribution, Call, Callback, Kind};
 use crate::storage::FailureLog;
 use crate::targets::{self, Target};
 use crate::{Cluster, Context, limits};
@@ -104,14 +104,44 @@ impl Puller {
             return Ok(Pulled::Nothing);
         }
         let outcome = if page.has_more { Pulled::Part } else { Pulled::Lines };
-        let jobs = cluster.reflectors.of::<Job>();
-        let _append_permit = self.appends.acquire().await;
-        let (call, answers) = (Call::AppendPage(self.kind, target.clone()), |callback| cron_job_of(&jobs, callback));
-        records.link.write::<()>(call, Payload::One(&response), &answers).await?;
+        if !self.append(target, &response, UnknownPods::Defer).await? {
+            records.placements.catch_up(cluster, target.name()).await?;
+            self.append(target, &response, UnknownPods::Mark).await?;
+        }
         if self.kind == Kind::Logs && cluster.server.features().exports_logs {
             records.export.queue(target.name(), &response);
         }
         Ok(outcome)
+    }
+
+    /// Returns whether the page was stored.
+    async fn append(&self, target: &Target, page: &[u8], unknown: UnknownPods) -> Result<bool, Status> {
+        let _permit = self.appends.acquire().await;
+        let answers = |callback| answer(&self.context, target.name(), unknown, callback);
+        self.context.0.link.write(Call::AppendPage(self.kind, target.clone()), Payload::One(page), &answers).await
+    }
+}
+
+/// What happens to a page with lines of a pod that this server does not know on that node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum UnknownPods {
+    /// It is not stored, because the server may be behind.
+    Defer,
+    /// Those lines are marked as unverified.
+    Mark,
+}
+
+/// Answers the callbacks about the lines of `node`.
+pub(crate) fn answer(
+    (records, cluster): &Context,
+    node: &str,
+    unknown: UnknownPods,
+    callback: Callback,
+) -> Option<String> {
+    let Callback::Attribute(claim) = callback else { return cron_job_of(&cluster.reflectors.of(), callback) };
+    match records.placements.attribute(cluster, node, &claim) {
+        Attribution::Unverified if unknown == UnknownPods::Defer => None,
+        attribution => serde_json::to_string(&attribution).ok(),
     }
 }
 

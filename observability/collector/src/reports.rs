@@ -2,7 +2,7 @@
 //! responses. No I/O.
 //!
 //! Invariant: a user sees a target or an alert only with the permission for its series, and a rule only with that for
-//! its ConfigMap.
+//! its ConfigMap. A tenant sees none that dates from an earlier namespace with the same name.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,8 @@ use crate::rules::BUILT_IN_SCOPE;
 #[derive(Clone, Default)]
 pub(crate) struct Reports {
     targets: BTreeMap<String, Arc<Targets>>,
-    rules: BTreeMap<String, Arc<Vec<GroupReport>>>,
+    /// With the time at which their ConfigMaps were read.
+    rules: BTreeMap<String, (Millis, Arc<Vec<GroupReport>>)>,
 }
 
 impl Reports {
@@ -32,17 +33,17 @@ impl Reports {
         };
     }
 
-    pub fn set_rules(&mut self, scope: &str, groups: Arc<Vec<GroupReport>>) {
+    pub fn set_rules(&mut self, scope: &str, at: Millis, groups: Arc<Vec<GroupReport>>) {
         match groups.is_empty() {
             true => self.rules.remove(scope),
-            false => self.rules.insert(scope.to_owned(), groups),
+            false => self.rules.insert(scope.to_owned(), (at, groups)),
         };
     }
 
     pub fn alerts(&self) -> impl Iterator<Item = &ActiveAlert> {
         self.rules
             .values()
-            .flat_map(|groups| groups.iter())
+            .flat_map(|(_, groups)| groups.iter())
             .flat_map(|group| &group.rules)
             .flat_map(|rule| &rule.alerts)
     }
@@ -52,14 +53,16 @@ impl Reports {
         match path {
             "alerts" => Some(json!({"alerts": visible(self.alerts(), permissions)})),
             "rules" => {
-                let readable =
-                    self.rules.iter().filter(|(scope, _)| *scope == BUILT_IN_SCOPE || permissions.rules(scope));
-                let groups = readable.flat_map(|(_, groups)| groups.iter()).map(|one| group(one, permissions));
+                let readable = self.rules.iter().filter(|(scope, (at, _))| {
+                    *scope == BUILT_IN_SCOPE || permissions.rules(scope).is_some_and(|since| since <= *at)
+                });
+                let groups = readable.flat_map(|(_, (_, groups))| groups.iter()).map(|one| group(one, permissions));
                 Some(json!({"groups": groups.collect::<Vec<_>>()}))
             }
             "targets" => {
                 let all = self.targets.values().flat_map(|targets| targets.iter());
-                let targets = all.filter(|(labels, _)| may_see(labels, permissions)).map(|(labels, report)| {
+                let targets = all.filter(|(labels, report)| may_see(labels, report.at, permissions));
+                let targets = targets.map(|(labels, report)| {
                     json!({
                         "labels": labels, "discoveredLabels": {}, "scrapePool": labels.get("job"), "scrapeUrl": report.url,
                         "health": if report.error.is_some() { "down" } else { "up" },
@@ -74,13 +77,13 @@ impl Reports {
     }
 }
 
-fn may_see(labels: &Labels, permissions: &Permissions) -> bool {
+fn may_see(labels: &Labels, at: Millis, permissions: &Permissions) -> bool {
     let label = |name| labels.get(name).map_or("", String::as_str);
-    permissions.series_of(label("job"), label("namespace"))
+    permissions.series(label("job"), label("namespace")).is_some_and(|since| since <= at)
 }
 
 fn visible<'a>(alerts: impl Iterator<Item = &'a ActiveAlert>, permissions: &Permissions) -> Vec<Value> {
-    let shown = alerts.filter(|alert| may_see(&alert.labels, permissions)).map(|alert| {
+    let shown = alerts.filter(|alert| may_see(&alert.labels, alert.since, permissions)).map(|alert| {
         json!({"labels": alert.labels, "annotations": alert.annotations, "state": alert.state(), "activeAt": time(alert.since), "value": alert.value})
     });
     shown.collect()

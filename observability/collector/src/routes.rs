@@ -12,6 +12,7 @@ use pintle_metrics::series::Millis;
 
 use crate::link::Payload;
 use crate::names::{JSON, RECORDS};
+use crate::namespaces::NamespaceId;
 use crate::permissions::Permissions;
 use crate::protocol::{self, Call, Callback, Parameters};
 use crate::scrape::nodes::Round;
@@ -54,14 +55,16 @@ impl Records {
             self.require(&[protocol::Kind::Metrics], "metrics")?;
             if ["alerts", "rules", "targets"].contains(&path.as_str()) {
                 let reports = self.reports.lock().clone();
-                let data = move || reports.respond(&path, &Permissions::new(visitor));
+                let cluster = cluster.clone();
+                let namespaces = Box::new(move |name: &str| cluster.namespace(name).as_ref().map(NamespaceId::of));
+                let data = move || reports.respond(&path, &Permissions::new(visitor, namespaces));
                 return self.in_thread(|| json(&serde_json::json!({"status": "success", "data": data()}))).await;
             }
-            return self.query(&*visitor, Call::PromQl { path, parameters }).await;
+            return self.query(cluster, &*visitor, Call::PromQl { path, parameters }).await;
         }
         if let Some(path) = below(LOKI) {
             self.require(&[protocol::Kind::Logs, protocol::Kind::Audit, protocol::Kind::Events], "logs")?;
-            return self.query(&*visitor, Call::LogQl { path, parameters }).await;
+            return self.query(cluster, &*visitor, Call::LogQl { path, parameters }).await;
         }
         let (needed, permission) = match path {
             ALERTS => ("/api/v1/namespaces/kube-system", "get the namespace kube-system".to_owned()),
@@ -87,10 +90,14 @@ impl Records {
         if kinds.iter().any(|kind| self.retains(*kind)) { Ok(()) } else { Err(not_retained(what)) }
     }
 
-    async fn query(&self, visitor: &dyn Visitor, call: Call) -> Result<Response, Status> {
+    async fn query(&self, cluster: &Cluster, visitor: &dyn Visitor, call: Call) -> Result<Response, Status> {
         let _permit = self.queries.acquire().await;
-        let answers = |callback| matches!(&callback, Callback::MayGet(path) if visitor.may_get(path));
-        self.link.call(call, Payload::None, &|callback| answers(callback).then(|| "yes".to_owned())).await
+        let answers = |callback| match callback {
+            Callback::MayGet(path) => visitor.may_get(&path).then(|| "yes".to_owned()),
+            Callback::Namespace(name) => serde_json::to_string(&NamespaceId::of(&cluster.namespace(&name)?)).ok(),
+            _ => None,
+        };
+        self.link.call(call, Payload::None, &answers).await
     }
 
     async fn of_state(&self, objects: Objects) -> Result<Response, Status> {
@@ -147,9 +154,21 @@ impl Records {
                 let call = Call::Export(time("start")?..time("end")?);
                 Ok(self.link.call(call, Payload::None, &|_| None).await?.body)
             }
-            "/audit" | "/changes" => {
+            "/placements" => {
+                self.require(&[protocol::Kind::Logs], "logs")?;
+                let placements = Arc::clone(&self.placements);
+                let storage = Arc::clone(&self.storage);
+                let cursor = parameter("cursor").to_owned();
+                blocking(move || {
+                    placements.save(&storage)?;
+                    storage.open_journal()?.read(&cursor)
+                })
+                .await
+            }
+            "/audit" | "/audit-overflow" | "/changes" => {
                 let (kind, what) = match path {
                     "/audit" => (protocol::Kind::Audit, "audit events"),
+                    "/audit-overflow" => (protocol::Kind::AuditOverflow, "audit events"),
                     _ => (protocol::Kind::Changes, "changes of objects"),
                 };
                 let (spool, cursor) =

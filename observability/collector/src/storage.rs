@@ -19,7 +19,7 @@ use crate::protocol::Kind;
 
 pub(crate) struct Storage {
     directory: PathBuf,
-    /// The spools that are open. That of audit events is not on a server without an audit policy, as most are.
+    /// The spools that are open. That of audit events is not on a server without an audit policy.
     spools: Mutex<HashMap<&'static str, Arc<Spool>>>,
     is_full: AtomicBool,
 }
@@ -68,13 +68,22 @@ impl Storage {
 
     /// Opens the spool, unless it is open.
     pub fn open_spool(&self, kind: Kind) -> io::Result<Arc<Spool>> {
+        let bytes = if kind == Kind::Audit { limits::AUDIT_SPOOL_BYTES } else { limits::CHANGES_SPOOL_BYTES };
+        self.open(kind.name(), bytes)
+    }
+
+    /// Opens the journal of deleted pods, unless it is open.
+    pub fn open_journal(&self) -> io::Result<Arc<Spool>> {
+        self.open("placements", limits::JOURNAL_BYTES)
+    }
+
+    fn open(&self, name: &'static str, bytes: u64) -> io::Result<Arc<Spool>> {
         let mut spools = self.spools.lock();
-        if let Some(spool) = spools.get(kind.name()) {
+        if let Some(spool) = spools.get(name) {
             return Ok(Arc::clone(spool));
         }
-        let bytes = if kind == Kind::Audit { limits::AUDIT_SPOOL_BYTES } else { limits::CHANGES_SPOOL_BYTES };
-        let spool = Arc::new(Spool::open(&self.path(&format!("{}-spool", kind.name())), bytes)?);
-        spools.insert(kind.name(), Arc::clone(&spool));
+        let spool = Arc::new(Spool::open(&self.path(&format!("{name}-spool")), bytes)?);
+        spools.insert(name, Arc::clone(&spool));
         Ok(spool)
     }
 

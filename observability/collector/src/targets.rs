@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::{Namespace, Node};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use pintle_api::status::Status;
 use pintle_base::clock;
 use pintle_client::Key;
@@ -42,6 +43,12 @@ impl Cluster {
 
     pub(crate) fn namespaces(&self) -> Vec<String> {
         self.reflectors.of::<Namespace>().keys().into_iter().map(|key| key.name).collect()
+    }
+
+    /// The metadata of the namespace that has this name now.
+    pub(crate) fn namespace(&self, name: &str) -> Option<ObjectMeta> {
+        let cached = || Some(self.reflectors.of::<Namespace>().get(&Key::cluster(name))?.metadata.clone());
+        self.server.namespace(name).or_else(cached)
     }
 
     pub(crate) fn has_namespace(&self, name: &str) -> bool {

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use futures::{StreamExt, stream};
 use k8s_openapi::api::core::v1::{Pod, Service};
 use pintle_base::clock;
+use pintle_client::Key;
 use pintle_client::object::reference;
 use pintle_metrics::series::Millis;
 use tokio::sync::Semaphore;
@@ -65,7 +66,8 @@ impl Scraper {
             }
             let deadline = clock::now() + records.options.interval.max(limits::POD_SCRAPE_TIMEOUT);
             let scrapes = stream::iter(endpoints).map(|endpoint| self.scrape(endpoint, deadline));
-            let scraped: Vec<_> = scrapes.buffer_unordered(limits::NAMESPACE_SCRAPES).collect().await;
+            let scraped: Vec<_> =
+                scrapes.buffer_unordered(limits::NAMESPACE_SCRAPES).filter_map(std::future::ready).collect().await;
             let failures = scraped.iter().filter_map(|(endpoint, report)| {
                 let message = format!("Metrics are not collected from {}: {}", report.url, report.error.as_ref()?);
                 Some((reference(&*endpoint.pod), message))
@@ -80,16 +82,27 @@ impl Scraper {
     async fn without_ended(&self, endpoints: Vec<Endpoint>, last: &Targets) -> Vec<Endpoint> {
         let current: BTreeMap<Labels, Endpoint> = endpoints.into_iter().map(|one| (one.labels.clone(), one)).collect();
         for labels in last.keys().filter(|labels| !current.contains_key(*labels)) {
-            let call = Call::EndPod { labels: labels.clone(), at: now_millis() };
-            // If the databases are down, their restart ends the series.
-            let _ = self.context.0.link.write::<()>(call, Payload::None, &|_| None).await;
+            self.end(labels.clone()).await;
         }
         current.into_values().collect()
     }
 
-    async fn scrape(&self, endpoint: Endpoint, deadline: clock::Instant) -> (Endpoint, TargetReport) {
+    async fn end(&self, labels: Labels) {
+        // If the databases are down, their restart ends the series.
+        let _ =
+            self.context.0.link.write::<()>(Call::EndPod { labels, at: now_millis() }, Payload::None, &|_| None).await;
+    }
+
+    /// Returns no report for a pod that was deleted while it waited: its name may be of another namespace by now.
+    async fn scrape(&self, endpoint: Endpoint, deadline: clock::Instant) -> Option<(Endpoint, TargetReport)> {
         let (records, cluster) = &self.context;
         let _permit = self.scrapes.acquire().await;
+        let current = cluster.reflectors.of::<Pod>().get(&Key::of(&endpoint.pod.metadata));
+        if current.is_none_or(|pod| pod.metadata.uid != endpoint.pod.metadata.uid) {
+            self.end(endpoint.labels).await;
+            return None;
+        }
+
         let (at, began, budget) = (now_millis(), clock::now(), cluster.server.features().namespace_series);
         let text = match &endpoint.url {
             Ok(_) if began > deadline => Err("other endpoints of the namespace took the whole interval".to_owned()),
@@ -102,7 +115,7 @@ impl Scraper {
             records.link.write::<Result<(), String>>(call, Payload::of_scrapes(text.as_deref().ok()), &|_| None).await;
         let error = text.err().or_else(|| stored.map_or_else(|status| Some(status.message), Result::err));
         let url = endpoint.url.as_ref().map_or_else(|_| endpoint.labels["instance"].clone(), Url::to_string);
-        (endpoint, TargetReport { url, at, seconds, error })
+        Some((endpoint, TargetReport { url, at, seconds, error }))
     }
 
     async fn fetch(&self, pod: &Pod, url: &Url, budget: usize) -> Result<bytes::Bytes, String> {

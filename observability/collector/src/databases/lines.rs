@@ -1,9 +1,9 @@
 //! Labels container logs, audit events, Events and changes of objects, and appends them to their archives.
 //!
 //! Invariants: lines are stored together with the cursor that follows them, so each is stored once. The labels `job`,
-//! `node` and `server` are set here, whatever the sender claims.
+//! `node` and `server` are set here, whatever the sender claims, and so is the `namespace_uid` of container logs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::sync::Arc;
 
@@ -12,42 +12,76 @@ use pintle_logs::batch::{Batch, Labels, Lines, Stream};
 use pintle_logs::spool::Page;
 
 use super::caller::Caller;
-use crate::Target;
-use crate::names::{AUDIT, CHANGES, EVENTS, PODS};
-use crate::protocol::{Callback, EventLine, Kind};
+use crate::names::{AUDIT, CHANGES, EVENTS, NAMESPACE_UID, PODS, UNKNOWN_UID, UNVERIFIED};
+use crate::namespaces::NamespaceId;
+use crate::protocol::{Attribution, Callback, EventLine, Kind, PodClaim};
+use crate::{Target, limits};
 
 /// The labels that a node may set.
 const OF_NODES: [&str; 7] = ["namespace", "pod", "container", "stream", "workload", "workload_kind", "app"];
+/// The label with which a node identifies a pod. It is not stored.
+const POD_UID: &str = "pod_uid";
 /// The labels that a server may set.
-const OF_SERVERS: [&str; 3] = ["namespace", "group", "resource"];
+const OF_SERVERS: [&str; 4] = ["namespace", NAMESPACE_UID, "group", "resource"];
 
+/// Returns false, and stores nothing, if the server cannot attribute a stream yet.
 pub(super) fn append_page(
     archive: &Archive,
     kind: Kind,
     target: &Target,
     page: &[u8],
     caller: &Caller,
-) -> io::Result<()> {
+) -> io::Result<bool> {
     let page = Page::decode(page).map_err(io::Error::other)?;
-    append(archive, &target.to_string(), &page.cursor, &mut batches(&page, kind, target, caller))
+    let Some(mut batches) = batches(&page, kind, target, caller) else { return Ok(false) };
+    append(archive, &target.to_string(), &page.cursor, &mut batches)?;
+    Ok(true)
 }
 
-/// The labelled batches of a page.
-pub(super) fn batches(page: &Page, kind: Kind, target: &Target, caller: &Caller) -> impl Iterator<Item = Batch> {
+/// The labelled batches of a page; `None` if the server cannot attribute a stream yet.
+pub(super) fn batches(
+    page: &Page,
+    kind: Kind,
+    target: &Target,
+    caller: &Caller,
+) -> Option<impl Iterator<Item = Batch>> {
+    // The page is decoded twice, because its parsed labels can take many times its size.
+    let mut attributions = HashMap::new();
+    if matches!(target, Target::Node(_)) {
+        for stream in page.batches().flatten().flat_map(|batch| batch.streams) {
+            let claim = claim_of(&stream.labels);
+            if attributions.len() < limits::PAGE_PODS && !attributions.contains_key(&claim) {
+                let answer = caller.ask(Callback::Attribute(claim.clone()))?;
+                attributions.insert(claim, serde_json::from_str(&answer).ok()?);
+            }
+        }
+    }
+
     let warn_lost = move |error: &_| tracing::warn!(%target, %error, "lines are lost");
     let batches = page.batches().filter_map(move |batch| batch.inspect_err(warn_lost).ok());
-    batches.map(move |batch| labelled(batch, kind, target, &|callback| caller.ask(callback)))
+    Some(batches.map(move |mut batch| {
+        for stream in &mut batch.streams {
+            match target {
+                Target::Node(node) => {
+                    let attribution = attributions.get(&claim_of(&stream.labels)).unwrap_or(&Attribution::Unverified);
+                    label_container_log(stream, node, attribution, &|callback| caller.ask(callback));
+                }
+                Target::Server(server) => label_server_log(Arc::make_mut(&mut stream.labels), server, kind),
+            }
+        }
+        batch
+    }))
 }
 
 pub(super) fn append_events(archive: &Archive, cursor: &str, lines: &[EventLine]) -> io::Result<()> {
-    let mut namespaces: BTreeMap<&str, Lines> = BTreeMap::new();
+    let mut namespaces: BTreeMap<[&str; 2], Lines> = BTreeMap::new();
     for line in lines {
-        namespaces.entry(&line.namespace).or_default().push(line.at, line.text.as_bytes());
+        namespaces.entry([&line.namespace, &line.namespace_uid]).or_default().push(line.at, line.text.as_bytes());
     }
-    let stream = |(namespace, lines): (&str, Lines)| {
-        let labels =
-            [("job", EVENTS), ("namespace", namespace)].map(|(name, value)| (name.to_owned(), value.to_owned()));
-        Stream { labels: Arc::new(Labels::from(labels)), lines }
+    let stream = |([namespace, uid], lines): ([&str; 2], Lines)| {
+        let mut labels = Labels::new();
+        set(&mut labels, [("job", EVENTS), ("namespace", namespace), (NAMESPACE_UID, uid)]);
+        Stream { labels: Arc::new(labels), lines }
     };
     let batch = Batch { streams: namespaces.into_iter().map(stream).collect() };
     append(archive, EVENTS, cursor, &mut std::iter::once(batch))
@@ -64,21 +98,50 @@ fn append(archive: &Archive, source: &str, cursor: &str, batches: &mut dyn Itera
     }
 }
 
-fn labelled(mut batch: Batch, kind: Kind, target: &Target, ask: &dyn Fn(Callback) -> Option<String>) -> Batch {
-    let (job, origin, allowed): (_, _, &[_]) = match (target, kind) {
-        (Target::Node(_), _) => (PODS, "node", &OF_NODES),
-        (Target::Server(_), Kind::Changes) => (CHANGES, "server", &OF_SERVERS),
-        (Target::Server(_), _) => (AUDIT, "server", &[]),
-    };
-    for stream in &mut batch.streams {
-        let labels = Arc::make_mut(&mut stream.labels);
-        labels.retain(|name, _| allowed.contains(&name.as_str()));
-        let cron_job = cron_job_callback(labels).and_then(ask);
-        let of_cron_job = cron_job.iter().flat_map(|name| [("workload", name.as_str()), ("workload_kind", "CronJob")]);
-        let own = [("job", job), (origin, target.name())].into_iter().chain(of_cron_job);
-        labels.extend(own.map(|(name, value)| (name.to_owned(), value.to_owned())));
+fn claim_of(labels: &Labels) -> PodClaim {
+    let label = |name| labels.get(name).cloned();
+    PodClaim {
+        namespace: label("namespace").unwrap_or_default(),
+        name: label("pod").unwrap_or_default(),
+        uid: label(POD_UID),
     }
-    batch
+}
+
+fn label_container_log(
+    stream: &mut Stream,
+    node: &str,
+    attribution: &Attribution,
+    ask: &dyn Fn(Callback) -> Option<String>,
+) {
+    // Without the pod's UID, old lines may be of a namesake that the servers no longer know.
+    let is_within = |namespace: &NamespaceId| {
+        stream.labels.contains_key(POD_UID)
+            || stream.lines.times().iter().all(|at| at / 1_000_000_000 >= namespace.created)
+    };
+    let (job, uid) = match attribution {
+        Attribution::Verified(Some(namespace)) if is_within(namespace) => (PODS, namespace.uid.as_str()),
+        Attribution::Verified(_) => (PODS, UNKNOWN_UID),
+        Attribution::Unverified => (UNVERIFIED, UNKNOWN_UID),
+    };
+
+    let labels = Arc::make_mut(&mut stream.labels);
+    labels.retain(|name, _| OF_NODES.contains(&name.as_str()));
+    set(labels, [("job", job), ("node", node), (NAMESPACE_UID, uid)]);
+    if let Some(cron_job) = cron_job_callback(labels).and_then(ask) {
+        set(labels, [("workload", &cron_job), ("workload_kind", "CronJob")]);
+    }
+}
+
+fn label_server_log(labels: &mut Labels, server: &str, kind: Kind) {
+    labels.retain(|name, _| kind == Kind::Changes && OF_SERVERS.contains(&name.as_str()));
+    set(labels, [("job", if kind == Kind::Changes { CHANGES } else { AUDIT }), ("server", server)]);
+    if kind == Kind::AuditOverflow {
+        set(labels, [("overflow", "true")]);
+    }
+}
+
+fn set<const N: usize>(labels: &mut Labels, pairs: [(&str, &str); N]) {
+    labels.extend(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())));
 }
 
 /// Returns the callback for the owner of a stream's Job, if it is a Job's.
@@ -102,14 +165,24 @@ mod tests {
             json!({"apiVersion": "batch/v1", "kind": "CronJob", "name": "nightly", "uid": "u", "controller": true});
         let job = json!({"metadata": {"namespace": "a", "name": "nightly-1", "ownerReferences": [owner]}});
         jobs.replace(vec![serde_json::from_value(job).expect("a job")]);
-        let sent = json!({"job": "audit", "server": "s1", "node": "w2", "namespace": "a", "workload": "nightly-1", "workload_kind": "Job"});
-        let stream = Stream { labels: serde_json::from_value(sent).expect("labels"), lines: Lines::default() };
-        let kept = labelled(Batch { streams: vec![stream] }, Kind::Logs, &Target::Node("w1".into()), &|callback| {
-            cron_job_of(&jobs, callback)
-        });
+        let sent = json!({"job": "audit", "server": "s1", "node": "w2", "namespace_uid": "x", "namespace": "a", "workload": "nightly-1", "workload_kind": "Job"});
+        let mut stream = Stream { labels: serde_json::from_value(sent).expect("labels"), lines: Lines::default() };
+        label_container_log(&mut stream, "w1", &Attribution::Verified(None), &|callback| cron_job_of(&jobs, callback));
         assert_eq!(
-            json!(kept.streams[0].labels),
-            json!({"job": "pods", "node": "w1", "namespace": "a", "workload": "nightly", "workload_kind": "CronJob"})
+            json!(stream.labels),
+            json!({"job": "pods", "node": "w1", "namespace_uid": "unknown", "namespace": "a", "workload": "nightly", "workload_kind": "CronJob"})
         );
+    }
+
+    #[test]
+    fn time_of_a_line_matters_only_without_the_uid_of_its_pod() {
+        let attribution = Attribution::Verified(Some(NamespaceId { uid: "u".into(), created: 5 }));
+        for (sent, second, want) in [(json!({POD_UID: "p"}), 4, "u"), (json!({}), 4, UNKNOWN_UID), (json!({}), 5, "u")]
+        {
+            let mut stream = Stream { labels: serde_json::from_value(sent).expect("labels"), lines: Lines::default() };
+            stream.lines.push(second * 1_000_000_000, b"line");
+            label_container_log(&mut stream, "w1", &attribution, &|_| None);
+            assert_eq!(json!(stream.labels), json!({"job": "pods", "node": "w1", NAMESPACE_UID: want}));
+        }
     }
 }

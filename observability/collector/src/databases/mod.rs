@@ -15,6 +15,7 @@ mod rules;
 mod samples;
 #[cfg(test)]
 mod tests;
+mod visible;
 
 use std::io;
 use std::os::unix::net::UnixStream;
@@ -43,6 +44,7 @@ pub(crate) struct Databases {
     metrics: Directory<Tsdb>,
     logs: Directory<Archive>,
     audit: Directory<Archive>,
+    audit_overflow: Directory<Archive>,
     events: Directory<Archive>,
     changes: Directory<Archive>,
     budgets: Mutex<Budgets>,
@@ -63,6 +65,7 @@ impl Databases {
             metrics: Directory::new(directory, Kind::Metrics, options, series),
             logs: lines(Kind::Logs),
             audit: lines(Kind::Audit),
+            audit_overflow: lines(Kind::AuditOverflow),
             events: lines(Kind::Events),
             changes: lines(Kind::Changes),
             budgets: Mutex::default(),
@@ -101,7 +104,10 @@ impl Databases {
             Call::RemoteWrite { time, labels } => frames(export::remote_write(self.metrics.open()?, time, &labels)),
             Call::LokiPush { node, labels } => {
                 let page = Page::decode(&payload()?.unwrap_or_default()).map_err(io::Error::other).map_err(failed)?;
-                frames(export::loki_push(lines::batches(&page, Kind::Logs, &Target::Node(node), caller), &labels))
+                let target = Target::Node(node);
+                let batches = lines::batches(&page, Kind::Logs, &target, caller);
+                let batches = batches.ok_or_else(|| Status::service_unavailable("the server has not answered"))?;
+                frames(export::loki_push(batches, &labels))
             }
             Call::ScrapeObjects { at } => result(samples::store_objects(self.metrics.open()?, at, caller)),
             Call::Gaps => result(Ok(self.metrics.open()?.gaps(now_millis()))),
@@ -127,8 +133,8 @@ impl Databases {
         }
     }
 
-    fn archives(&self) -> [&Directory<Archive>; 4] {
-        [&self.logs, &self.audit, &self.events, &self.changes]
+    fn archives(&self) -> [&Directory<Archive>; 5] {
+        [&self.logs, &self.audit, &self.audit_overflow, &self.events, &self.changes]
     }
 
     fn archive(&self, kind: Kind) -> Result<&Archive, Status> {

@@ -12,10 +12,11 @@ use pintle_logs::search::Several;
 
 use super::aliases::Aliased;
 use super::caller::Caller;
+use super::visible::{VisibleLines, VisibleSeries};
 use super::{Databases, failed};
 use crate::names::JSON;
-use crate::permissions::{Filtered, Permissions};
-use crate::protocol::Parameters;
+use crate::permissions::Permissions;
+use crate::protocol::{Callback, Parameters};
 use crate::storage::{not_retained, now_millis, now_nanos};
 use crate::{Response, limits};
 
@@ -28,7 +29,11 @@ pub(super) fn metrics(
     let tsdb = databases.metrics.open_soon()?;
     run(databases, caller, |permissions, is_given_up| {
         let request = pintle_metrics::api::Request { path, parameters, now: now_millis(), is_given_up };
-        let response = pintle_metrics::api::respond(&Aliased(&Filtered(tsdb, permissions)), &request);
+        let visible = VisibleSeries {
+            source: tsdb,
+            since: &|labels| permissions.series(labels.get("job"), labels.get("namespace")),
+        };
+        let response = pintle_metrics::api::respond(&Aliased(&visible), &request);
         Response { code: response.code, media_type: JSON, body: response.json }
     })
 }
@@ -45,9 +50,11 @@ pub(super) fn logs(
         return Err(not_retained("logs"));
     }
     run(databases, caller, |permissions, is_given_up| {
-        let may_see = &|labels: &_| permissions.stream(labels);
+        let may_see = &|labels: &_| permissions.stream(labels).is_some();
         let request = pintle_logs::api::Request { path, parameters, now: now_nanos(), may_see, is_given_up };
-        let response = pintle_logs::api::respond(&Several(archives.iter().map(|one| *one as _).collect()), &request);
+        let source = &Several(archives.iter().map(|one| *one as _).collect());
+        let visible = VisibleLines { source, since: &|labels| permissions.stream(labels) };
+        let response = pintle_logs::api::respond(&visible, &request);
         Response { code: response.code, media_type: response.media_type, body: response.body }
     })
 }
@@ -74,7 +81,9 @@ fn run(
         }
         is_cancelled.load(Relaxed)
     };
-    let response = query(&Permissions::new(caller.clone()), &is_given_up);
+    let server = Arc::clone(caller);
+    let namespaces = move |name: &str| serde_json::from_str(&server.ask(Callback::Namespace(name.to_owned()))?).ok();
+    let response = query(&Permissions::new(caller.clone(), Box::new(namespaces)), &is_given_up);
     if lacked_memory.into_inner() {
         let text = "the query was cancelled at the memory limit for metrics and logs; \
                     narrow it, or raise `records: memory-limit` in the server's configuration";

@@ -1,7 +1,7 @@
 //! Turns scrapes into time series.
 //!
 //! Series get the labels that kube-prometheus would give them, which the usual dashboards select by. Invariant: a node
-//! can add series only under its own name, and only with the prefixes of node metrics.
+//! can add series only under its own name, only with the prefixes of node metrics, and only about its own pods.
 
 use std::io;
 
@@ -11,7 +11,7 @@ use pintle_metrics::tsdb::Tsdb;
 
 use super::caller::Caller;
 use crate::names::{SERVER_JOB, STATE_JOB};
-use crate::protocol::TargetScrape;
+use crate::protocol::{NodePods, TargetScrape};
 use crate::{Target, limits, sample_batch};
 
 /// A scrape job: the prefixes of its metric names, and its labels.
@@ -48,14 +48,14 @@ pub(super) fn store_scrapes(
     targets: &[TargetScrape],
     caller: &Caller,
 ) -> io::Result<Vec<usize>> {
-    let store = |TargetScrape { target, seconds, has_response }: &TargetScrape| {
+    let store = |TargetScrape { target, seconds, has_response, pods }: &TargetScrape| {
         let response = if *has_response { caller.payload()? } else { None };
         let text = response.as_deref().and_then(|text| std::str::from_utf8(text).ok());
         let counts = tsdb.scrape(&target.to_string(), at, |scrape| {
             if matches!(target, Target::Server(_)) {
                 scrape.allow_excess(limits::SERVER_SERIES_RESERVE);
             }
-            samples(target, text, (at, *seconds), &mut |labels, at, value| scrape.add(labels, at, value));
+            samples(target, pods, text, (at, *seconds), &mut |labels, at, value| scrape.add(labels, at, value));
         });
         Ok(counts?.refused)
     };
@@ -80,7 +80,7 @@ pub(super) fn store_objects(tsdb: &Tsdb, at: Millis, caller: &Caller) -> io::Res
 }
 
 /// Adds the samples of a target's response, if there is one, and the series `up` and `scrape_duration_seconds`.
-fn samples(target: &Target, text: Option<&str>, (scraped, seconds): (Millis, f64), add: Add<'_>) {
+fn samples(target: &Target, pods: &NodePods, text: Option<&str>, (scraped, seconds): (Millis, f64), add: Add<'_>) {
     let (jobs, own, most): (_, &[_], _) = match target {
         Target::Node(name) => (NODE_JOBS, &[("instance", name.as_str()), ("node", name)], limits::NODE_SERIES),
         Target::Server(name) => (SERVER_JOBS, &[("instance", name.as_str())], usize::MAX),
@@ -90,6 +90,9 @@ fn samples(target: &Target, text: Option<&str>, (scraped, seconds): (Millis, f64
         let name = labels.iter().find(|(label, _)| *label == NAME).map_or("", |(_, name)| name);
         let has_it = |(prefixes, _): &&Job| prefixes.iter().any(|prefix| name.starts_with(prefix));
         let Some((_, job)) = jobs.iter().find(has_it) else { return };
+        if matches!(target, Target::Node(_)) && !is_about_own_pods(name, labels, pods) {
+            return;
+        }
         count += 1;
         if count <= most {
             let kept = labels.iter().filter(|(label, _)| !name.starts_with("container_") || !DROPPED.contains(label));
@@ -108,6 +111,18 @@ fn samples(target: &Target, text: Option<&str>, (scraped, seconds): (Millis, f64
     }
 }
 
+/// False for a sample about a pod or namespace that is not on the node, such as a deleted pod that still runs there.
+fn is_about_own_pods(name: &str, labels: &[(&str, &str)], pods: &NodePods) -> bool {
+    let label = |wanted| labels.iter().find(|(label, _)| *label == wanted).map_or("", |(_, value)| *value);
+    match (label("namespace"), label("pod")) {
+        ("", _) => true,
+        // Nodes serve the Ingresses and Services of all namespaces.
+        (_, "") if name.starts_with("pintle_") => true,
+        (namespace, "") => pods.contains_key(namespace),
+        (namespace, pod) => pods.get(namespace).is_some_and(|names| names.contains(pod)),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use pintle_metrics::series::Labels;
@@ -116,7 +131,8 @@ mod tests {
 
     fn kept(text: Option<&str>) -> Vec<String> {
         let mut found = Vec::new();
-        samples(&Target::Node("w1".into()), text, (10_000, 0.5), &mut |labels, at, value| {
+        let pods = NodePods::from([("a".to_owned(), ["own".to_owned()].into())]);
+        samples(&Target::Node("w1".into()), &pods, text, (10_000, 0.5), &mut |labels, at, value| {
             found.push(format!("{} {at:?} {value}", labels.iter().copied().collect::<Labels>()).replace('"', ""));
         });
         found.retain(|series| !series.contains("scrape_duration_seconds"));
@@ -148,5 +164,19 @@ mod tests {
     fn a_node_has_a_bounded_number_of_series() {
         let text: String = (0..limits::NODE_SERIES + 9).map(|number| format!("node_{number} 1\n")).collect();
         assert_eq!(kept(Some(&text)).len(), limits::NODE_SERIES + NODE_JOBS.len());
+    }
+
+    #[test]
+    fn node_reports_only_about_its_own_pods() {
+        for (series, is_kept) in [
+            (r#"container_x{namespace="a",pod="own"}"#, true),
+            (r#"container_x{namespace="a",pod="other"}"#, false),
+            (r#"container_x{namespace="b",pod="own"}"#, false),
+            (r#"kubelet_volume_x{namespace="a"}"#, true),
+            (r#"kubelet_volume_x{namespace="b"}"#, false),
+            (r#"pintle_ingress_x{namespace="b"}"#, true),
+        ] {
+            assert_eq!(kept(Some(&format!("{series} 1\n"))).len() > NODE_JOBS.len(), is_kept, "{series}");
+        }
     }
 }

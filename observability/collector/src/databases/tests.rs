@@ -63,12 +63,14 @@ fn slow_query() -> Call {
 async fn a_query_sees_what_the_server_permits() {
     let directory = tempfile::tempdir().expect("directory");
     let (_, link) = linked(directory.path(), &Options::default());
-    let targets = vec![TargetScrape { target: Target::Node("w1".into()), seconds: 0.0, has_response: true }];
+    let pods = ["own", "other"].map(|namespace| (namespace.to_owned(), ["p".to_owned()].into())).into();
+    let targets = vec![TargetScrape { target: Target::Node("w1".into()), seconds: 0.0, has_response: true, pods }];
     let call = Call::Scrapes { at: now_millis(), targets };
     let text = b"container_a{namespace=\"own\"} 1\ncontainer_a{namespace=\"other\"} 2\n";
     assert_eq!(link.write::<Vec<usize>>(call, Payload::One(text), &|_| None).await, Ok(vec![0]));
-    let answers = |callback| {
-        matches!(callback, Callback::MayGet(path) if path == "/api/v1/namespaces/own/pods").then(|| "yes".to_owned())
+    let answers = |callback| match callback {
+        Callback::MayGet(path) => (path == "/api/v1/namespaces/own/pods").then(|| "yes".to_owned()),
+        _ => Some(r#"{"uid":"u","created":0}"#.to_owned()),
     };
     let response = link.call(promql("label/namespace/values", &[]), Payload::None, &answers).await.expect("response");
     assert_eq!(String::from_utf8_lossy(&response.body), r#"{"status":"success","data":["own"]}"#);

@@ -5,14 +5,13 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use k8s_openapi::api::batch::v1::Job;
 use pintle_base::clock;
 use pintle_metrics::series::Millis;
 
 use super::{Export, Progress, Sink, send};
 use crate::link::Payload;
 use crate::protocol::Call;
-use crate::pull::{cron_job_of, round};
+use crate::pull::{UnknownPods, answer, round};
 use crate::storage::{FailureLog, now_millis};
 use crate::{Context, limits};
 
@@ -83,9 +82,8 @@ async fn send_oldest(context: &Context) -> bool {
 
 async fn send_page(context: &Context, pulled: &Pulled) -> bool {
     let (records, cluster) = context;
-    let (jobs, labels) = (cluster.reflectors.of::<Job>(), cluster.server.features().export_labels);
-    let (call, answers) =
-        (Call::LokiPush { node: pulled.node.clone(), labels }, |callback| cron_job_of(&jobs, callback));
+    let call = Call::LokiPush { node: pulled.node.clone(), labels: cluster.server.features().export_labels };
+    let answers = |callback| answer(context, &pulled.node, UnknownPods::Mark, callback);
     match records.link.call(call, Payload::One(&pulled.page), &answers).await {
         Ok(response) => send(context, Sink::Logs, response.body, || true).await,
         Err(status) if status.code == 503 => false,

@@ -1,24 +1,26 @@
 //! Finds alerting and recording rules in ConfigMaps, and has the databases evaluate them once per interval, with one
 //! task per namespace. The rules of `kube-system` and the built-in ones see the whole cluster.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
 use kube::ResourceExt;
 use pintle_api::status::Status;
 use pintle_client::SharedReflector;
 use pintle_client::object::reference;
 use pintle_client::reflector::Selection;
+use pintle_metrics::series::Millis;
 use tokio::sync::Semaphore;
 
 use crate::link::Payload;
 use crate::names::HOME;
+use crate::namespaces::NamespaceId;
 use crate::protocol::{self, Call, GroupReport, RuleFile, Scope};
 use crate::scrape::{last_scrape, next_scrape};
 use crate::storage::FailureLog;
 use crate::warnings::Warnings;
-use crate::{Context, limits, targets};
+use crate::{Cluster, Context, limits, targets};
 
 /// Each value of a ConfigMap with this label is a rule file.
 const LABEL: &str = "pintle.io/rules";
@@ -49,7 +51,7 @@ impl Runner {
         let records = &self.context.0;
         let (mut warnings, mut failures) = (Warnings::default(), FailureLog::default());
         loop {
-            next_scrape(&scope, records.options.interval).await;
+            let at = next_scrape(&scope, records.options.interval).await;
             if !records.storage.has_free_space() {
                 continue;
             }
@@ -64,7 +66,7 @@ impl Runner {
                 Some((reference(&**config_map), format!("{key}: {problem}")))
             });
             warnings.report(&self.context, "FailedRule", problems);
-            records.reports.lock().set_rules(&scope, Arc::new(groups));
+            records.reports.lock().set_rules(&scope, at, Arc::new(groups));
             if config_maps.is_empty() && scope != BUILT_IN_SCOPE {
                 return;
             }
@@ -83,10 +85,31 @@ impl Runner {
         };
         // Whole intervals, so that a group with the same interval is due each time.
         let at = last_scrape(name, records.options.interval);
-        let call = Call::EvaluateRules(Scope { name: name.to_owned(), sees_all, at, budget });
+        let starts = if sees_all {
+            starts_of_all(cluster, at + records.options.interval.as_millis() as Millis)
+        } else {
+            let start =
+                cluster.namespace(name).map_or(Millis::MAX, |namespace| NamespaceId::of(&namespace).samples_since());
+            HashMap::from([(name.to_owned(), start)])
+        };
+        let call = Call::EvaluateRules(Scope { name: name.to_owned(), sees_all, at, budget, starts });
         let files = protocol::encode(&files).map_err(|error| Status::internal(error.to_string()))?;
         records.link.get_with(call, Payload::One(&files)).await
     }
+}
+
+/// The start of each namespace's samples. Tenants read the results of the cluster's rules, so those must not look back
+/// into an earlier namespace either.
+fn starts_of_all(cluster: &Cluster, next_evaluation: Millis) -> HashMap<String, Millis> {
+    let mut starts = HashMap::new();
+    for namespace in cluster.reflectors.of::<Namespace>().list() {
+        let start = NamespaceId::of(&namespace.metadata).samples_since();
+        // A namespace from the future was created by a wrong clock, which must not silence its alerts.
+        if start <= next_evaluation + 2 * limits::NAMESPACE_MARGIN.as_millis() as Millis {
+            starts.insert(namespace.name_any(), start);
+        }
+    }
+    starts
 }
 
 /// Returns the files of a scope, and a report for each that exceeds the scope's size limit.

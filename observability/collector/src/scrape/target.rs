@@ -60,6 +60,7 @@ pub(super) async fn store(records: &Records, at: Millis, scrapes: Vec<(Target, S
         target: target.clone(),
         seconds: *seconds,
         has_response: text.is_some(),
+        pods: records.placements.pods(target.name()),
     };
     let call = Call::Scrapes { at, targets: scrapes.iter().map(describe).collect() };
     let payload = Payload::of_scrapes(scrapes.iter().filter_map(|(_, scraped)| scraped.text.as_deref()));

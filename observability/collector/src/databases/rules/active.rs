@@ -27,6 +27,10 @@ impl Active {
         self.alerts.extend(before);
     }
 
+    pub fn retain(&mut self, keep: impl Fn(&ActiveAlert) -> bool) {
+        self.alerts.retain(|_, (alert, _)| keep(alert));
+    }
+
     pub fn alerts(&self) -> impl Iterator<Item = &ActiveAlert> {
         self.alerts.values().map(|(alert, _)| alert)
     }

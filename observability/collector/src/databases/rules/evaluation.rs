@@ -15,6 +15,7 @@ use super::file::{Group, Rule};
 use super::{State, template};
 use crate::databases::aliases::Aliased;
 use crate::databases::budget::{Account, Budgets, fingerprint};
+use crate::databases::visible::VisibleSeries;
 use crate::limits;
 use crate::names::{BUILT_IN_JOBS, Labels, SERVER_JOB};
 use crate::protocol::{ActiveAlert, RuleReport, Scope};
@@ -40,6 +41,8 @@ impl Evaluation<'_> {
     /// Evaluates the rule if it is due. After an error, its alerts stay as they were.
     pub fn run(&mut self, key: &str, group: &Group, rule: &Rule, state: &mut State) -> RuleReport {
         let (at, began) = (self.scope.at, Instant::now());
+        self.forget_earlier_namespaces(state);
+
         let is_waiting = at < state.paused_until || (0..group.interval.0).contains(&(at - state.report.at));
         if !is_waiting || state.report.query != rule.expr.0 {
             let error = self.evaluate(key, group, rule, state).err();
@@ -70,6 +73,16 @@ impl Evaluation<'_> {
             report.alerts.push(alert.clone());
         }
         report
+    }
+
+    fn forget_earlier_namespaces(&self, state: &mut State) {
+        let scope = self.scope;
+        if !scope.sees_all && state.report.at < scope.start_of(&scope.name) {
+            *state = State::default();
+        }
+        state
+            .active
+            .retain(|alert| alert.labels.get("namespace").is_none_or(|name| alert.since >= scope.start_of(name)));
     }
 
     fn evaluate(&self, key: &str, group: &Group, rule: &Rule, state: &mut State) -> Result<(), String> {
@@ -231,6 +244,10 @@ struct Confined<'a> {
 }
 
 impl Confined<'_> {
+    fn since(&self, labels: &series::Labels) -> Millis {
+        self.scope.start_of(labels.get("namespace"))
+    }
+
     fn narrowed(&self, matchers: &[Matcher]) -> Vec<Matcher> {
         let own = [
             Matcher::equals("namespace", &self.scope.name),
@@ -247,7 +264,11 @@ impl Source for Confined<'_> {
         time: RangeInclusive<Millis>,
         each: &mut dyn FnMut(&series::Labels, &[Sample]) -> ControlFlow<()>,
     ) -> io::Result<()> {
-        self.source.select(&self.narrowed(matchers), time, each)
+        VisibleSeries { source: self.source, since: &|labels| Some(self.since(labels)) }.select(
+            &self.narrowed(matchers),
+            time,
+            each,
+        )
     }
 
     fn series(
@@ -256,6 +277,10 @@ impl Source for Confined<'_> {
         time: RangeInclusive<Millis>,
         each: &mut dyn FnMut(&series::Labels) -> ControlFlow<()>,
     ) -> io::Result<()> {
-        self.source.series(&self.narrowed(matchers), time, each)
+        VisibleSeries { source: self.source, since: &|labels| Some(self.since(labels)) }.series(
+            &self.narrowed(matchers),
+            time,
+            each,
+        )
     }
 }

@@ -13,6 +13,7 @@ struct Scene {
     budgets: Mutex<Budgets>,
     rules: Rules,
     at: Millis,
+    starts: HashMap<String, Millis>,
     _directory: tempfile::TempDir,
 }
 
@@ -21,7 +22,14 @@ impl Scene {
         let directory = tempfile::tempdir().expect("directory");
         let options = Options { bytes: 1 << 30, age: Duration::from_hours(9), series: 9999 };
         let tsdb = Tsdb::open(directory.path(), options).expect("a database");
-        Self { tsdb, budgets: Mutex::default(), rules: Rules::default(), at: 1000 * MINUTE, _directory: directory }
+        Self {
+            tsdb,
+            budgets: Mutex::default(),
+            rules: Rules::default(),
+            at: 1000 * MINUTE,
+            starts: HashMap::new(),
+            _directory: directory,
+        }
     }
 
     /// Lets a minute pass, stores `samples`, and evaluates `file` in `namespace`.
@@ -31,8 +39,13 @@ impl Scene {
             exposition::parse(samples, |labels, _, value| scrape.add(labels, None, value)).expect("samples");
         });
         stored.expect("stored");
-        let scope =
-            Scope { name: namespace.to_owned(), sees_all: namespace == "kube-system", at: self.at, budget: 100 };
+        let scope = Scope {
+            name: namespace.to_owned(),
+            sees_all: namespace == "kube-system",
+            at: self.at,
+            budget: 100,
+            starts: self.starts.clone(),
+        };
         let files = [RuleFile { name: "f".to_owned(), text: file.to_owned() }];
         let groups = self.rules.evaluate((&self.tsdb, &self.budgets), &scope, &files, &|| false).expect("evaluated");
         assert!(groups.iter().all(|group| group.error.is_none()), "{groups:?}");
@@ -125,4 +138,16 @@ fn the_built_in_rules_fire_for_broken_workloads() {
     );
     let resolved = (0..7).map(|_| scene.step("", "kube-system", crate::rules::BUILT_IN)).last().expect("reports");
     assert!(resolved.iter().all(|report| report.alerts.is_empty()));
+}
+
+#[test]
+fn rules_do_not_look_back_into_an_earlier_namespace() {
+    let file = file("{alert: A, expr: 'max_over_time(x[1h])', keep_firing_for: 1h}");
+    for scope in ["a", "kube-system"] {
+        let mut scene = Scene::new();
+        assert_eq!(scene.step("x{namespace=\"a\"} 1\n", scope, &file)[0].alerts.len(), 1);
+
+        scene.starts.insert("a".to_owned(), scene.at + 1);
+        assert!(scene.step("", scope, &file)[0].alerts.is_empty(), "{scope}");
+    }
 }
