@@ -5,6 +5,7 @@ pub const BODY_BYTES_MAX: usize = 3 * 1024 * 1024;
 
 /// Deepest nesting of lists and objects. Decoders recurse, so this bounds their stack; CRD schemas, the deepest real
 /// objects, stay below 100.
+/// A JSON body may have one level less.
 pub const DEPTH_MAX: usize = 128;
 
 /// Most values (members and elements) in one decoded object. A two-byte protobuf element or a three-byte JSON one
@@ -64,6 +65,25 @@ pub(crate) const INGRESS_PATTERNS_MAX: usize = 128;
 
 /// Largest compiled path of an Ingress, in bytes. `/api(/|$)(.*)` takes about 2 KiB.
 pub(crate) const INGRESS_PATTERN_BYTES_MAX: usize = 128 * 1024;
+
+/// Default budget of a namespace for what each agent builds from its Ingresses, Gateways and routes. It holds about
+/// 2,000 paths like `/api(/|$)(.*)`.
+pub(crate) const INGRESS_BUDGET_BYTES: usize = 64 * 1024 * 1024;
+
+/// What a host, path, match, filter or backend costs of that budget: its entries in the tables and the status.
+pub(crate) const INGRESS_COST_ITEM: usize = 1024;
+
+/// What each byte of their texts costs, because an agent has several copies.
+pub(crate) const INGRESS_COST_BYTE: usize = 4;
+
+/// What the smallest regular expression costs, and each unit of a pattern's weight.
+pub(crate) const INGRESS_COST_PATTERN: usize = 8 * 1024;
+
+/// What each byte of a regular expression costs.
+pub(crate) const INGRESS_COST_PATTERN_BYTE: usize = 512;
+
+/// What a Secret costs. More than its usual size, because every agent also polls it.
+pub(crate) const INGRESS_COST_SECRET: usize = 64 * 1024;
 
 /// Longest value of an ingress-nginx annotation that is evaluated for each request. It holds 900 source ranges.
 pub(crate) const INGRESS_ANNOTATION_BYTES_MAX: usize = 16 * 1024;

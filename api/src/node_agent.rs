@@ -6,6 +6,9 @@ pub const LABEL: &str = "pintle.io/agent";
 pub const REAL_RUNTIME: &str = "cri";
 /// Annotation of a Node: the port on which its agent can serve cluster DNS to the pods of kubelets.
 pub const DNS_PORT: &str = "pintle.io/dns-port";
+/// Internal. Annotation of a Node: the port on which its agent can serve Ingresses.
+#[doc(hidden)]
+pub const INGRESS_PORT: &str = "pintle.io/ingress-port";
 /// Internal. Annotation of a mirror pod that an agent created: the file name of its manifest.
 #[doc(hidden)]
 pub const MANIFEST: &str = "pintle.io/manifest";

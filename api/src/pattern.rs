@@ -28,10 +28,15 @@ pub enum PatternError {
 /// # Errors
 /// The pattern is invalid or too large.
 pub fn compile(pattern: &str, size: usize) -> Result<Regex, PatternError> {
+    compile_with_cache(pattern, size, PATTERN_CACHE_BYTES)
+}
+
+/// As [`compile`], with a smaller cache for the matcher.
+pub(crate) fn compile_with_cache(pattern: &str, size: usize, cache: usize) -> Result<Regex, PatternError> {
     let (translated, weight) = Translator::run(pattern).map_err(PatternError::Syntax)?;
     check_weight(weight)?;
     let mut builder = RegexBuilder::new(&translated);
-    builder.size_limit(size).dfa_size_limit(PATTERN_CACHE_BYTES);
+    builder.size_limit(size).dfa_size_limit(cache.min(PATTERN_CACHE_BYTES));
     builder.build().map_err(|error| match error {
         regex::Error::CompiledTooBig(_) => PatternError::TooLarge(pattern.to_owned()),
         // The last line of a syntax error is its cause; those before draw the pattern.

@@ -33,6 +33,10 @@ pub mod reason {
     pub const CONNECTION_FAILED: &str = "BackendConnectionFailed";
     pub const BLOCKED: &str = "BlockedByNetworkPolicy";
     pub const NOT_SERVED: &str = "AccessControlNotEnforced";
+    pub const OVER_BUDGET: &str = "NamespaceBudgetExceeded";
+    pub const AUTH_URL_NOT_PERMITTED: &str = "AuthUrlNotPermitted";
+    /// A warning, in a cluster that does not enforce the permission yet.
+    pub const AUTH_URL_NEEDS_PERMISSION: &str = "AuthUrlNeedsPermission";
     pub const ANNOTATION_IGNORED: &str = "AnnotationIgnored";
 }
 

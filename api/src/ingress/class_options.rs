@@ -9,6 +9,14 @@ pub const PROXY_PROTOCOL_FROM: &str = "pintle.io/proxy-protocol-from";
 pub const ACCESS_LOG: &str = "pintle.io/access-log";
 /// On the class `pintle`: with `Enforce`, NetworkPolicies also apply to the proxy of a pod's own node.
 pub const POLICY_MODE: &str = "pintle.io/network-policies";
+/// On the class `pintle`: a label selector for the nodes that serve Ingresses and Gateways.
+pub const NODE_SELECTOR: &str = "pintle.io/node-selector";
+/// On the class `pintle`: the hosts outside the cluster that `auth-url` may name.
+pub const AUTH_URL_HOSTS: &str = "pintle.io/auth-url-hosts";
+/// On the class `pintle`: `Enforce` or `Admission`.
+pub const AUTH_URL_POLICY: &str = "pintle.io/auth-url-policy";
+/// On the class `pintle`: the budget of every namespace and of single ones, as in `64Mi,shop=256Mi`.
+pub const NAMESPACE_BUDGET: &str = "pintle.io/namespace-budget";
 
 /// On any class that pintle serves: a further namespace in which NetworkPolicies can select the proxy.
 pub const POLICY_NAMESPACE: &str = "pintle.io/policy-namespace";

@@ -4,8 +4,16 @@
 mod access;
 mod annotations;
 #[doc(hidden)]
+pub mod auth_urls;
+#[doc(hidden)]
+pub mod budget;
+#[doc(hidden)]
 pub mod class_options;
 pub mod hosts;
+#[doc(hidden)]
+pub mod nodes;
+#[doc(hidden)]
+pub mod secrets;
 pub mod settings;
 pub mod template;
 mod values;

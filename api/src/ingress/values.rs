@@ -159,7 +159,7 @@ pub(super) fn auth_url(text: &str) -> Parsed<(AuthServer, Template)> {
     Ok((server, path))
 }
 
-fn origin(is_tls: bool, authority: &str) -> Option<Origin> {
+pub(super) fn origin(is_tls: bool, authority: &str) -> Option<Origin> {
     let (host, port) = match authority.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')) {
         Some((host, port)) => (host, port.parse().ok()?),
         None => (authority, if is_tls { 443 } else { 80 }),
@@ -180,7 +180,7 @@ pub(super) fn signin_url(text: &str, parameter: &str) -> Parsed<Template> {
     Template::parse(&format!("{text}{separator}{parameter}=$scheme://$http_host$escaped_request_uri"))
 }
 
-fn list(text: &str) -> impl Iterator<Item = &str> {
+pub(super) fn list(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
 

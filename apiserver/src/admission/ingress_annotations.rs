@@ -1,22 +1,67 @@
 //! Warns the author of an Ingress about annotations that have no effect, or keep it from being served. This is an
-//! admission step because it depends on the IngressClass.
+//! admission step because it depends on the IngressClass. It also checks that `auth-url` is permitted (ADR 81).
 
-use pintle_api::ingress::Annotations;
+use pintle_api::ingress::auth_urls::{ALLOWED_NAMESPACES, AuthUrlPolicy};
+use pintle_api::ingress::settings::{AuthServer, ExternalAuth};
+use pintle_api::ingress::{Annotations, hosts};
+use pintle_api::meta::Meta;
+use pintle_api::status::Status;
 use pintle_api::tree;
+use serde_json::Value;
 
-use super::Chain;
+use super::{Chain, forbidden};
 use crate::auth::authz::node::is_own_ingress;
+use crate::storage::lister::{INGRESS_CLASSES, Lister, SERVICES};
 use crate::types::Review;
 
 pub(super) fn warnings(chain: &Chain, review: &Review<'_>) -> Vec<String> {
     if !review.subresource.is_empty() || !is_own_ingress(&*chain.lister, &review.object) {
         return Vec::new();
     }
-    let annotations = tree::entries(&review.object, "/metadata/annotations");
-    let annotations = annotations.filter_map(|(key, value)| Some((key, value.as_str()?)));
+    let annotations = annotations(&review.object);
     let paths = tree::list(&review.object, "/spec/rules").iter().flat_map(|rule| tree::list(rule, "/http/paths"));
     let read = Annotations::read(review.namespace, annotations, paths.map(|path| tree::text(path, "/path")));
     read.restrictions.iter().map(ToString::to_string).chain(read.ignored).collect()
+}
+
+/// Warns of an `auth-url` that is not permitted. Where the proxies would follow it, rejects a new or changed one.
+pub(super) async fn check_auth_url(chain: &Chain, review: &Review<'_>) -> Result<Vec<String>, Status> {
+    let lister = &*chain.lister;
+    let Some(auth) = external_auth(lister, review.namespace, &review.object) else { return Ok(Vec::new()) };
+    if !review.subresource.is_empty() {
+        return Ok(Vec::new());
+    }
+    // Another server may have acknowledged the permission a moment ago.
+    lister.catch_up(None).await;
+
+    let class = lister.get(INGRESS_CLASSES, "", hosts::CLASS);
+    let policy = AuthUrlPolicy::of(|key| Meta::of(class.as_deref()?).annotation(key));
+    let service = match &auth.server {
+        AuthServer::Service { namespace, name, .. } => lister.get(SERVICES, namespace, name),
+        AuthServer::SameHost | AuthServer::Remote(_) => None,
+    };
+    let allowed = service.as_deref().and_then(|service| Meta::of(service).annotation(ALLOWED_NAMESPACES));
+    let Err(missing) = policy.check(review.namespace, &auth.server, allowed) else { return Ok(Vec::new()) };
+
+    let stored = review.old.as_deref().and_then(|old| external_auth(lister, review.namespace, old));
+    let is_unchanged =
+        stored.is_some_and(|old| old.server == auth.server && old.path == auth.path && old.method == auth.method);
+    if policy.is_enforced || is_unchanged {
+        return Ok(vec![policy.describe(&missing)]);
+    }
+    Err(forbidden(review, &format!("auth-url is not permitted: {missing}")))
+}
+
+/// The external authentication of an Ingress that the agents serve.
+fn external_auth(lister: &dyn Lister, namespace: &str, ingress: &Value) -> Option<ExternalAuth> {
+    if !is_own_ingress(lister, ingress) {
+        return None;
+    }
+    Annotations::read(namespace, annotations(ingress), []).settings.external_auth
+}
+
+fn annotations(ingress: &Value) -> impl Iterator<Item = (&str, &str)> {
+    tree::entries(ingress, "/metadata/annotations").filter_map(|(key, value)| Some((key, value.as_str()?)))
 }
 
 #[cfg(test)]

@@ -5,10 +5,13 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use pintle_api::ingress::budget::Budgets;
 use pintle_api::ingress::class_options::{
-    ACCESS_LOG, POLICY_LABELS, POLICY_MODE, POLICY_NAMESPACE, PROXY_PROTOCOL_FROM, TRUSTED_PROXIES,
+    ACCESS_LOG, AUTH_URL_HOSTS, AUTH_URL_POLICY, NAMESPACE_BUDGET, NODE_SELECTOR, POLICY_LABELS, POLICY_MODE,
+    POLICY_NAMESPACE, PROXY_PROTOCOL_FROM, TRUSTED_PROXIES,
 };
-use pintle_api::ingress::{CONTROLLER, hosts};
+use pintle_api::ingress::nodes::NodeSelector;
+use pintle_api::ingress::{CONTROLLER, auth_urls, hosts};
 use pintle_api::meta::Meta;
 use pintle_api::names;
 use pintle_api::status::Status;
@@ -19,13 +22,17 @@ use crate::types::Review;
 /// The error completes "the annotation … ".
 type Validator = fn(&str) -> Result<(), String>;
 
-const OPTIONS: [(&str, Validator); 6] = [
+const OPTIONS: [(&str, Validator); 10] = [
     (TRUSTED_PROXIES, validate_ranges),
     (PROXY_PROTOCOL_FROM, validate_ranges),
     (ACCESS_LOG, validate_boolean),
     (POLICY_MODE, validate_policy_mode),
     (POLICY_NAMESPACE, validate_namespace),
     (POLICY_LABELS, validate_labels),
+    (NODE_SELECTOR, |value| NodeSelector::parse(value).map(drop)),
+    (AUTH_URL_HOSTS, auth_urls::validate_hosts),
+    (AUTH_URL_POLICY, validate_auth_url_policy),
+    (NAMESPACE_BUDGET, |value| Budgets::parse(value).map(drop)),
 ];
 
 pub(super) fn check(_: &Chain, review: &Review<'_>) -> Result<(), Status> {
@@ -45,6 +52,22 @@ pub(super) fn check(_: &Chain, review: &Review<'_>) -> Result<(), Status> {
         result.map_err(|why| forbidden(review, &format!("the annotation {name} {why}")))?;
     }
     Ok(())
+}
+
+/// The servers would create the class again without its node selector, and every node would get the keys.
+pub(super) fn check_deletion(_: &Chain, review: &Review<'_>) -> Result<(), Status> {
+    let selector = review.old.as_deref().and_then(|old| Meta::of(old).annotation(NODE_SELECTOR));
+    if review.name != hosts::CLASS || selector.is_none() {
+        return Ok(());
+    }
+    let why = format!(
+        "all nodes would get the keys of Ingresses; if that is intended, first remove the annotation {NODE_SELECTOR}"
+    );
+    Err(forbidden(review, &why))
+}
+
+fn validate_auth_url_policy(value: &str) -> Result<(), String> {
+    if matches!(value, "Enforce" | "Admission") { Ok(()) } else { Err("must be Enforce or Admission".to_owned()) }
 }
 
 fn validate_policy_mode(value: &str) -> Result<(), String> {

@@ -72,6 +72,7 @@ fn plan_only(objects: &[Object<'_>], world: &World<'_>) -> Plan {
         }
     }
     plan::plan(&World {
+        budgets: world.budgets,
         classes: &classes,
         gateways: &gateways,
         routes: &routes,

@@ -7,6 +7,7 @@
 //! Invariants: only Gateways whose class names this controller are touched. A status is written only if it changed.
 
 mod backends;
+mod budget;
 mod hosts;
 mod isolation;
 mod listeners;
@@ -25,17 +26,20 @@ use std::sync::Arc;
 
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{Namespace, ObjectReference, Secret, Service};
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
 use kube::core::{ApiResource, DynamicObject, GroupVersionKind};
 use kube::{Api, Resource};
 use parking_lot::Mutex;
+use pintle_api::ingress::budget::Budgets;
 use pintle_base::clock::{self, Instant};
 use pintle_base::error::Chain;
 use pintle_base::task::Group;
 use pintle_client::failures::Failure;
+use pintle_client::ingresses::budget::CostCache;
 use pintle_client::object::{reference, time_now};
 use pintle_client::reflector::{Reflected, Selection};
-use pintle_client::{Key, Recorder, SharedReflector, progress};
+use pintle_client::{Key, Recorder, SharedReflector, ingresses, progress};
 use pintle_rules::gateways::api::{GROUP, Gateway, GatewayClass, HttpRoute, ReferenceGrant, RouteStatus};
 use pintle_rules::gateways::{CONTROLLER, OF};
 use serde::Serialize;
@@ -59,6 +63,9 @@ pub struct Gateways {
     services: SharedReflector<Service>,
     namespaces: SharedReflector<Namespace>,
     secrets: SharedReflector<Secret>,
+    ingresses: SharedReflector<Ingress>,
+    ingress_classes: SharedReflector<IngressClass>,
+    ingress_costs: Mutex<CostCache>,
     served: watch::Sender<Option<Vec<Arc<Gateway>>>>,
     recorder: Recorder,
     /// The writes that keep failing.
@@ -102,6 +109,9 @@ impl Gateways {
             services: reflectors.of(),
             namespaces: reflectors.of(),
             secrets: reflectors.of(),
+            ingresses: reflectors.of(),
+            ingress_classes: reflectors.of(),
+            ingress_costs: Mutex::default(),
             served: watch::Sender::default(),
             recorder: context.recorder("gateways"),
             reports: Mutex::default(),
@@ -236,6 +246,7 @@ impl Gateways {
         let mut kinds =
             (views.classes.changes(), views.gateways.changes(), views.routes.changes(), views.grants.changes());
         let mut others = (self.services.changes(), self.namespaces.changes(), self.secrets.changes());
+        let mut budgets = (self.ingresses.changes(), self.ingress_classes.changes());
         let mut backends = self.backends.clone();
         let mut failures = Vec::new();
         loop {
@@ -256,6 +267,8 @@ impl Gateways {
                     () = others.0.changed() => (),
                     () = others.1.changed() => (),
                     () = others.2.changed() => (),
+                    () = budgets.0.changed() => (),
+                    () = budgets.1.changed() => (),
                     Ok(()) = backends.changed() => (),
                     () = clock::sleep(wait) => (),
                 }
@@ -264,6 +277,12 @@ impl Gateways {
             // Several changes come together.
             clock::sleep(limits::GATEWAYS_SETTLE).await;
         }
+    }
+
+    fn budgets_after_ingresses(&self) -> Budgets {
+        let mut served = self.ingresses.list();
+        served.retain(|ingress| ingresses::is_ours(ingress, &self.ingress_classes));
+        self.ingress_costs.lock().charge(&served, &self.ingress_classes).budgets
     }
 
     /// Reconciles all Services and statuses, and updates `failures`. Returns false if a write failed.
@@ -289,6 +308,7 @@ impl Gateways {
                 service: &|key| self.services.get(key),
                 secret: &|key| self.secrets.get(key),
             },
+            budgets: &self.budgets_after_ingresses(),
             now: time_now(),
         });
         *failures = isolated.failures;

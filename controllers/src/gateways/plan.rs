@@ -11,6 +11,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta, Time};
 use pintle_api::ingress::SECRETS;
+use pintle_api::ingress::budget::Budgets;
 use pintle_client::{Key, ingresses};
 use pintle_rules::gateways::api::{
     Address, Feature, Gateway, GatewayClass, GatewayClassStatus, GatewayStatus, HttpRoute, ListenerStatus, ParentRef,
@@ -23,7 +24,7 @@ use sha2::{Digest, Sha256};
 use super::hosts::{CONFLICT, OWNERS, Owners};
 use super::listeners::{GatewayState, ListenerState};
 use super::references::{Named, Problem};
-use super::routes;
+use super::{budget, routes};
 use crate::limits;
 
 /// The Gateway API features that agents support, sorted.
@@ -65,6 +66,8 @@ pub struct World<'w> {
     pub gateways: &'w [Arc<Gateway>],
     pub routes: &'w [Arc<HttpRoute>],
     pub named: Named<'w>,
+    /// With the Ingresses already charged.
+    pub budgets: &'w Budgets,
     pub now: Time,
 }
 
@@ -148,13 +151,15 @@ pub fn plan(world: &World<'_>) -> Plan {
     let served: Vec<_> = world.gateways.iter().filter(served).collect();
     let mut states: Vec<GatewayState<'_>> =
         served.iter().map(|gateway| GatewayState::new(gateway, &world.named)).collect();
+    let mut budgets = world.budgets.clone();
+    budget::charge_gateways(&mut states, &mut budgets);
     let mut gates: Vec<GatewayConfig> = states.iter().map(|_| GatewayConfig::default()).collect();
     let mut all: Vec<_> = world.routes.iter().collect();
     all.sort_by_cached_key(|route| {
         (route.metadata.creation_timestamp.as_ref().map(|time| time.0), Key::of(&route.metadata))
     });
     let owners: Vec<Option<Owners>> = states.iter().map(|state| host_owners(state, &all, &world.named)).collect();
-    plan.routes = attach_all(world, &all, &owners, &mut states, &mut gates);
+    plan.routes = attach_all(world, &all, &owners, &mut states, &mut gates, &mut budgets);
     for (((gateway, state), mut gate), owners) in served.into_iter().zip(&states).zip(gates).zip(owners) {
         gate.listeners = state
             .listener_states
@@ -188,6 +193,7 @@ fn attach_all(
     owners: &[Option<Owners>],
     states: &mut [GatewayState<'_>],
     gates: &mut [GatewayConfig],
+    budgets: &mut Budgets,
 ) -> Vec<(Arc<HttpRoute>, RouteStatus)> {
     let by_key: HashMap<Key, usize> = states.iter().enumerate().map(|(at, state)| (state.key.clone(), at)).collect();
     let mut statuses = Vec::new();
@@ -219,6 +225,11 @@ fn attach_all(
                 && attached.as_ref().is_ok_and(Vec::is_empty)
             {
                 attached = Err(conflict.clone());
+            }
+            if let Ok(listeners) = &attached
+                && let Err(problem) = budget::charge_route(namespace, &resolved, listeners, budgets)
+            {
+                attached = Err(problem);
             }
             let before = old.iter().find(|one| one.parent_ref == *parent).map_or(&[][..], |one| &one.conditions);
             let mut conditions = Conditions::new(before, &route.metadata, &world.now);

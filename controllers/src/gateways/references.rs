@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Namespace, Secret, Service};
+use pintle_api::ingress::secrets::Purpose;
 use pintle_client::Key;
 use pintle_rules::gateways::api::{GROUP, GrantFrom, GrantTo, ObjectRef, ReferenceGrant};
 use x509_parser::pem::Pem;
@@ -65,6 +66,10 @@ impl Named<'_> {
                 return Err(invalid(format!("{part} of Secret {key} holds no {}", label.to_lowercase())));
             }
         }
+
+        let data = secret.data.iter().flatten().map(|(key, value)| (key.as_str(), value.0.as_slice()));
+        let checked = Purpose::Certificate.check(secret.type_.as_deref().unwrap_or_default(), data);
+        checked.map_err(|problem| invalid(format!("Secret {key} {problem}")))?;
         Ok(key)
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Namespace, Secret, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use pintle_api::ingress::SECRETS;
+use pintle_api::ingress::budget::Budgets;
 use pintle_api::ingress::hosts::{OWNERSHIP, SHARED_WITH};
 use pintle_client::Key;
 use pintle_rules::gateways::api::{Gateway, GatewayClass, HttpRoute, ReferenceGrant};
@@ -26,6 +27,7 @@ fn read<T: DeserializeOwned>(value: Value) -> Arc<T> {
 #[derive(Default)]
 struct Objects {
     class_parameters: Value,
+    budgets: Budgets,
     gateways: Vec<Arc<Gateway>>,
     routes: Vec<Arc<HttpRoute>>,
     grants: Vec<Arc<ReferenceGrant>>,
@@ -87,6 +89,7 @@ impl Objects {
             gateways: &self.gateways,
             routes: &self.routes,
             named: Named { grants: &self.grants, namespace: &namespace, service: &service, secret: &secret },
+            budgets: &self.budgets,
             now: Time(jiff::Timestamp::UNIX_EPOCH),
         })
     }
@@ -474,4 +477,43 @@ async fn kind_that_becomes_unreadable_after_its_first_list_is_reported() {
 
     pintle_base::clock::sleep(crate::limits::GATEWAY_READ_OVERDUE * 3).await;
     assert!(pintle_base::task::Outage::of(super::staleness::COMPONENT).concat().contains("Service objects"));
+}
+
+#[test]
+fn route_beyond_its_namespace_budget_does_not_reach_the_agents() {
+    // A route without rules costs a little more than 1 KiB for its host, so three fit.
+    for count in [2, 3, 4] {
+        let objects = Objects { budgets: Budgets::parse("b=4Ki").expect("budgets"), ..Objects::default() };
+        let shared = http(json!({ "allowedRoutes": { "namespaces": { "from": "All" } } }));
+        let mut objects = objects.gateway("g", json!([shared]));
+        for namespace in std::iter::repeat_n("b", count).chain(["c"]) {
+            objects = objects.route(namespace, json!({ "parentRefs": parent("g") }));
+        }
+
+        let plan = objects.plan();
+        for (index, (_, status)) in plan.routes.iter().enumerate() {
+            let want = if (3..count).contains(&index) { "!NamespaceBudgetExceeded" } else { "Accepted" };
+            assert_eq!(reasons(&status.parents[0].conditions)["Accepted"], want, "{index} of {count}");
+        }
+        let service = plan.services.values().flatten().next().expect("a Service");
+        let config = GatewayConfig::decode(&service.metadata.annotations.as_ref().expect("annotations")[GATE]);
+        assert_eq!(config.expect("a configuration").routes.len(), count.min(3) + 1);
+    }
+}
+
+#[test]
+fn gateway_beyond_its_namespace_budget_gets_no_service() {
+    let objects = Objects { budgets: Budgets::parse("2Ki").expect("budgets"), ..Objects::default() };
+    let plan = objects.gateway("g", json!([http(json!({}))])).gateway("h", json!([http(json!({}))])).plan();
+    assert_eq!(["g", "h"].map(|name| plan.services[&service_of(&Key::new("a", name))].is_some()), [true, false]);
+    assert_eq!(reasons(&plan.gateways[1].1.listeners[0].conditions)["Accepted"], "!NamespaceBudgetExceeded");
+}
+
+#[test]
+fn filters_that_connect_elsewhere_are_not_accepted() {
+    for type_ in ["RequestMirror", "ExternalAuth", "ExtensionRef"] {
+        let route = json!({ "parentRefs": parent("g"), "rules": [{ "filters": [{ "type": type_ }] }] });
+        let plan = Objects::default().gateway("g", json!([http(json!({}))])).route("a", route).plan();
+        assert_eq!(reasons(&plan.routes[0].1.parents[0].conditions)["Accepted"], "!UnsupportedValue");
+    }
 }

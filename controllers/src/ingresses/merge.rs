@@ -94,7 +94,7 @@ pub(super) fn complete(status: &mut Status, found: Vec<problems::Problem>) {
             _ if is_reported => continue,
             // The proxy knows whether a request needs the Service or the Secret.
             reason::INVALID_BACKEND | reason::INVALID_CERTIFICATE => !has_report,
-            reason::ANNOTATION_IGNORED => false,
+            reason::ANNOTATION_IGNORED | reason::AUTH_URL_NEEDS_PERMISSION => false,
             _ => true,
         };
         status.problems.push(Problem { reason: name.to_owned(), message, failing });

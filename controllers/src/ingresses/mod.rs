@@ -114,17 +114,23 @@ where
     Index::new(all, move |ingress| keys(ingress).into_iter().map(|key| key.to_string()))
 }
 
-/// Makes the nodes the endpoints of the Services that agents serve themselves.
+/// Makes the selected nodes the endpoints of the Services that agents serve themselves.
 pub struct IngressEndpoints {
     services: SharedReflector<Service>,
     nodes: SharedReflector<Node>,
+    classes: SharedReflector<IngressClass>,
     slices: Slices,
 }
 
 impl IngressEndpoints {
     pub fn new(context: &Context) -> Self {
         let reflectors = &context.reflectors;
-        Self { services: reflectors.of(), nodes: reflectors.of(), slices: Slices::new(context, plan::MANAGER) }
+        Self {
+            services: reflectors.of(),
+            nodes: reflectors.of(),
+            classes: reflectors.of(),
+            slices: Slices::new(context, plan::MANAGER),
+        }
     }
 }
 
@@ -135,11 +141,16 @@ impl Controller for IngressEndpoints {
     fn watch(&self, intake: &Intake) {
         self.slices.watch(intake);
         intake.mapped(&self.services, |service| plan::is_served(service).then(|| Key::of(&service.metadata)));
+        let services = self.services.clone();
+        intake.mapped(&self.classes, move |_| served(&services));
         let (intake, services) = (intake.clone(), self.services.clone());
         self.nodes.on_event(move |event| {
             // Nodes change with each heartbeat.
             let is_news = match event {
-                ObjectEvent::Updated { old, new } => plan::NodeEndpoint::of(old) != plan::NodeEndpoint::of(new),
+                ObjectEvent::Updated { old, new } => {
+                    plan::NodeEndpoint::of(old) != plan::NodeEndpoint::of(new)
+                        || old.metadata.labels != new.metadata.labels
+                }
                 _ => true,
             };
             if is_news {
@@ -163,7 +174,9 @@ impl Controller for IngressEndpoints {
             return Ok(Outcome::Done);
         };
         let Some(old) = self.slices.of(key).await else { return Ok(Outcome::After(UNCERTAIN)) };
-        let nodes = self.nodes.list();
+        let selector = ingresses::node_selector(&self.classes);
+        let mut nodes = self.nodes.list();
+        nodes.retain(|node| plan::is_selected(node, &selector));
         let groups = plan::groups(&service, nodes.iter().filter_map(|node| plan::NodeEndpoint::of(node)));
         self.slices.execute(key, slices::plan(&plan::parent(&service), groups, &old), lead).await
     }

@@ -9,7 +9,9 @@ use k8s_openapi::api::core::v1::{Node, Secret, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions};
 use k8s_openapi::api::networking::v1::{Ingress, IngressLoadBalancerIngress};
 use pintle_api::family::Family;
+use pintle_api::ingress::nodes::NodeSelector;
 use pintle_client::addresses::{families, of_node};
+use pintle_client::nodes::has_kubelet;
 use pintle_client::{Key, ingresses};
 use pintle_rules::gateways;
 use serde_json::json;
@@ -34,9 +36,17 @@ impl NodeEndpoint {
     /// `None` if the node's agent serves none.
     pub fn of(node: &Node) -> Option<Self> {
         let port = node.metadata.annotations.as_ref()?.get(ingresses::PORT)?.parse::<u16>().ok()?;
+        if port == 0 || has_kubelet(node) {
+            return None;
+        }
         let addresses = Family::ALL.into_iter().filter_map(|family| of_node(node, "InternalIP", family)).collect();
         Some(Self { node: node.metadata.name.clone()?, zone: zone(node).cloned(), addresses, port: port.into() })
     }
+}
+
+/// Whether the administrator lets this node serve Ingresses and Gateways.
+pub fn is_selected(node: &Node, selector: &NodeSelector) -> bool {
+    selector.selects(|key| node.metadata.labels.as_ref()?.get(key).map(String::as_str))
 }
 
 /// The Service as it is created. Users may change it afterwards.

@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Secret, Service};
 use k8s_openapi::api::networking::v1::{Ingress, IngressBackend};
+use pintle_api::ingress::auth_urls::{ALLOWED_NAMESPACES, AuthUrlPolicy};
+use pintle_api::ingress::secrets::Purpose;
 use pintle_api::ingress::settings::{AuthServer, Settings};
 use pintle_api::ingress::{Annotations, hosts};
 use pintle_client::{Key, ingresses};
-use pintle_rules::ingress_status::{Route, backend_problem};
+use pintle_rules::ingress_status::{Route, backend_problem, reason};
 
 use crate::limits;
 
@@ -23,6 +25,7 @@ pub struct Lookup<'a> {
     pub with_host: &'a dyn Fn(&str) -> Vec<Arc<Ingress>>,
     /// Whether namespaces own their hosts.
     pub has_owners: bool,
+    pub auth_urls: AuthUrlPolicy,
 }
 
 /// Returns one problem for each reason that applies.
@@ -43,7 +46,10 @@ pub fn of(ingress: &Ingress, annotations: &Annotations, lookup: &Lookup<'_>) -> 
         ),
     ];
     let found = found.into_iter().filter(|(_, messages)| !messages.is_empty());
-    found.map(|(reason, messages)| (reason, summary(messages))).collect()
+    found
+        .map(|(reason, messages)| (reason, summary(messages)))
+        .chain(auth_url_permission(namespace, &annotations.settings, lookup))
+        .collect()
 }
 
 /// The hosts of the rules. A rule without a host has the empty one.
@@ -55,7 +61,25 @@ pub fn rule_hosts(ingress: &Ingress) -> BTreeSet<String> {
 /// The Services that an Ingress sends requests to.
 pub fn services(ingress: &Ingress) -> BTreeSet<Key> {
     let namespace = ingress.metadata.namespace.as_deref().unwrap_or_default();
-    backends(ingress).filter_map(|backend| Some(Key::new(namespace, backend.service.as_ref()?.name.as_str()))).collect()
+    let of_rules =
+        backends(ingress).filter_map(|backend| Some(Key::new(namespace, backend.service.as_ref()?.name.as_str())));
+    of_rules.chain(auth_service(&ingresses::annotations_without_patterns(ingress).settings)).collect()
+}
+
+fn auth_service(settings: &Settings) -> Option<Key> {
+    let AuthServer::Service { namespace, name, .. } = &settings.external_auth.as_ref()?.server else { return None };
+    Some(Key::new(namespace.as_str(), name.as_str()))
+}
+
+fn auth_url_permission(namespace: &str, settings: &Settings, lookup: &Lookup<'_>) -> Option<Problem> {
+    let server = &settings.external_auth.as_ref()?.server;
+    let service = auth_service(settings).and_then(|key| (lookup.service)(&key));
+    let allowed = service.as_ref().and_then(|service| service.metadata.annotations.as_ref()?.get(ALLOWED_NAMESPACES));
+
+    let policy = &lookup.auth_urls;
+    let missing = policy.check(namespace, server, allowed.map(String::as_str)).err()?;
+    let reason = if policy.is_enforced { reason::AUTH_URL_NOT_PERMITTED } else { reason::AUTH_URL_NEEDS_PERMISSION };
+    Some((reason, policy.describe(&missing)))
 }
 
 /// Joins the messages for one Event.
@@ -83,7 +107,7 @@ fn check_service(key: &Key, port: &str, lookup: &Lookup<'_>) -> Option<String> {
 
 fn certificates(ingress: &Ingress, lookup: &Lookup<'_>) -> Vec<String> {
     let check = |key: Key| {
-        let problem = lacks(&key, &["tls.crt", "tls.key"], lookup)?;
+        let problem = check_secret(&key, Purpose::Certificate, &["tls.crt", "tls.key"], lookup)?;
         Some(format!("{problem}, so its hosts get an untrusted certificate"))
     };
     ingresses::secrets(ingress).into_iter().filter_map(check).collect()
@@ -91,8 +115,8 @@ fn certificates(ingress: &Ingress, lookup: &Lookup<'_>) -> Vec<String> {
 
 fn authentication(namespace: &str, settings: &Settings, lookup: &Lookup<'_>) -> Vec<String> {
     let basic = settings.basic_auth.as_ref().and_then(|auth| {
-        let problem =
-            lacks(&Key::new(namespace, auth.secret.as_str()), if auth.is_map { &[] } else { &["auth"] }, lookup)?;
+        let key = Key::new(namespace, auth.secret.as_str());
+        let problem = check_secret(&key, Purpose::Users, if auth.is_map { &[] } else { &["auth"] }, lookup)?;
         Some(format!("auth-secret: {problem}, so nobody can log in"))
     });
     let external = match settings.external_auth.as_ref().map(|auth| &auth.server) {
@@ -105,11 +129,17 @@ fn authentication(namespace: &str, settings: &Settings, lookup: &Lookup<'_>) -> 
     basic.into_iter().chain(external.map(|problem| format!("auth-url: {problem}, so requests get 500"))).collect()
 }
 
-fn lacks(key: &Key, parts: &[&str], lookup: &Lookup<'_>) -> Option<String> {
+fn check_secret(key: &Key, purpose: Purpose, parts: &[&str], lookup: &Lookup<'_>) -> Option<String> {
     let Some(secret) = (lookup.secret)(key) else { return Some(format!("Secret {} does not exist", key.name)) };
     let has =
         |part: &str| secret.data.as_ref().and_then(|data| data.get(part)).is_some_and(|value| !value.0.is_empty());
-    parts.iter().find(|part| !has(part)).map(|part| format!("Secret {} has no key {part}", key.name))
+    if let Some(part) = parts.iter().find(|part| !has(part)) {
+        return Some(format!("Secret {} has no key {part}", key.name));
+    }
+
+    let data = secret.data.iter().flatten().map(|(key, value)| (key.as_str(), value.0.as_slice()));
+    let problem = purpose.check(secret.type_.as_deref().unwrap_or_default(), data).err()?;
+    Some(format!("Secret {} {problem}", key.name))
 }
 
 /// Hosts that another namespace uses without anybody sharing them: from before ownership, or claimed at the same time.
@@ -179,6 +209,7 @@ mod tests {
             secret: &|key| (key.name == "empty").then(Arc::default),
             with_host: &|_| all.to_vec(),
             has_owners: true,
+            auth_urls: AuthUrlPolicy::default(),
         };
         let found = of(&all[0], &ingresses::annotations(&all[0]), &lookup);
         found.into_iter().map(|(reason, message)| format!("{reason}: {message}")).collect()

@@ -16,7 +16,7 @@ use pintle_rules::ingress_status::{Ingresses, PATH, Report, Status, backend_name
 use tokio::sync::watch;
 
 use super::merge::{self, Observed};
-use super::plan::NodeEndpoint;
+use super::plan::{NodeEndpoint, is_selected};
 use super::policy_views::PolicyViews;
 use crate::gateways::{BackendStatuses, is_of_gateway};
 use crate::limits;
@@ -80,8 +80,9 @@ impl ProxyReports {
 
     /// The ready nodes that serve Ingresses.
     pub(super) fn serving_nodes(&self) -> Vec<Arc<Node>> {
+        let selector = ingresses::node_selector(&self.classes);
         let mut nodes = self.nodes.list();
-        nodes.retain(|node| is_ready(node) && NodeEndpoint::of(node).is_some());
+        nodes.retain(|node| is_ready(node) && is_selected(node, &selector) && NodeEndpoint::of(node).is_some());
         nodes
     }
 

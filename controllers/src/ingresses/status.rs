@@ -72,6 +72,7 @@ impl IngressStatus {
                 self.by_host.get(host).into_iter().filter(|one| ingresses::is_ours(one, &self.classes)).collect()
             },
             has_owners: ingresses::ownership(&self.classes) != Ownership::Off,
+            auth_urls: ingresses::auth_url_policy(&self.classes),
         };
         problems::of(ingress, &ingresses::annotations(ingress), &lookup)
     }
@@ -153,7 +154,7 @@ impl Controller for IngressStatus {
         // A redirect connects to no pod.
         let has_policies = are_policies_enforced
             && !self.policies.in_namespace(&key.namespace).is_empty()
-            && ingresses::annotations(&ingress).settings.redirect.is_none();
+            && ingresses::annotations_without_patterns(&ingress).settings.redirect.is_none();
         if has_policies {
             self.policy_views.add_problems(&key.namespace, &self.reports.serving_nodes(), &mut status.routes);
         }

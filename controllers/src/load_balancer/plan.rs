@@ -115,6 +115,12 @@ fn granted(service: &Service) -> BTreeSet<(i32, &str)> {
     ports.map(|port| (port.port, port.protocol.as_str())).chain(held(service)).collect()
 }
 
+/// Whether the Service has been given this port of the nodes. Early releases gave it all, and listed none.
+pub(super) fn has_port_of_nodes(service: &Service, port: i32, protocol: &str) -> bool {
+    let has_all = !is_announced(service) && ingress(service).iter().any(|entry| entry.ports.is_none());
+    has_all || granted(service).contains(&(port, protocol))
+}
+
 /// The ports in the condition [`HELD_PORTS`].
 pub(super) fn held(service: &Service) -> BTreeSet<(i32, &str)> {
     let conditions = service.status.iter().flat_map(|status| status.conditions.iter().flatten());

@@ -102,6 +102,7 @@ fn grant(
     servers: &BTreeSet<String>,
 ) -> Assignment {
     let has_kube_proxy = nodes.iter().any(|node| has_kubelet(node));
+    let has_ingress_proxy = nodes.iter().any(|node| has_ingress_port(node));
     let families = families(service);
 
     let mut assignment = Assignment::default();
@@ -116,7 +117,7 @@ fn grant(
             let wanted = ports.len();
             ports.retain(|port| {
                 let Ok(number) = u16::try_from(port.port) else { return false };
-                if is_kept_for_ingresses(node, service, port.port, &port.protocol) {
+                if has_ingress_proxy && is_kept_for_ingresses(node, service, port.port, &port.protocol) {
                     assignment.problem.get_or_insert_with(|| {
                         format!(
                             "port {number}/TCP of node {0} is reserved for Ingresses; use an Ingress or another port, \
@@ -156,14 +157,15 @@ pub(super) fn rival(
 ) -> Option<(Key, String)> {
     let field = NodeAddresses::among(nodes.iter().map(Arc::as_ref), servers, |_| true);
     let usable: Vec<_> = nodes.iter().filter(|node| field.workers.contains_key(name(node))).collect();
+    let has_ingress_proxy = nodes.iter().any(|node| has_ingress_port(node));
     let contender = |service: &Service| {
         let mut contender = service.clone();
         contender.spec.get_or_insert_default().ports.get_or_insert_default().retain(|port| {
             let protocol = port.protocol.as_deref().unwrap_or("TCP");
             let Ok(number) = u16::try_from(port.port) else { return false };
             usable.iter().any(|node| {
-                !is_kept_for_ingresses(node, service, port.port, protocol)
-                    && reservation(node, is_server(node, servers), protocol, number).is_none()
+                let is_kept = has_ingress_proxy && is_kept_for_ingresses(node, service, port.port, protocol);
+                !is_kept && reservation(node, is_server(node, servers), protocol, number).is_none()
             })
         });
         contender
@@ -174,17 +176,24 @@ pub(super) fn rival(
     plan::rival(&contender(service), &others)
 }
 
-/// Only on nodes with the label, so that an upgrade takes no port from a Service.
+/// Whether the node withholds a port in a cluster that can serve Ingresses. That holds also for a node that serves none,
+/// because a Service with the port on any node keeps the Ingresses from all.
 fn is_kept_for_ingresses(node: &Node, service: &Service, port: i32, protocol: &str) -> bool {
-    let annotation = |key: &str| node.metadata.annotations.as_ref().and_then(|all| all.get(key));
-    let is_http = protocol == "TCP" && HTTP_PORTS.contains(&port);
-    if !is_http || !shares_address(node) || annotation(ingresses::PORT).is_none() {
+    let namespace = service.metadata.namespace.as_deref().unwrap_or_default();
+    if protocol != "TCP" || !HTTP_PORTS.contains(&port) || namespace == "kube-system" {
         return false;
     }
+    if let Some(allowed) = node.metadata.annotations.as_ref().and_then(|all| all.get(HTTP_NAMESPACES)) {
+        return !allowed.split(',').map(str::trim).any(|one| one == "*" || one == namespace);
+    }
 
-    let namespace = service.metadata.namespace.as_deref().unwrap_or_default();
-    let mut allowed = annotation(HTTP_NAMESPACES).into_iter().flat_map(|list| list.split(',')).map(str::trim);
-    namespace != "kube-system" && !allowed.any(|one| one == "*" || one == namespace)
+    // On all other nodes, earlier releases gave these ports to any Service, and an upgrade must not take them away.
+    let was_always_reserved = shares_address(node) && has_ingress_port(node);
+    was_always_reserved || !plan::has_port_of_nodes(service, port, protocol)
+}
+
+fn has_ingress_port(node: &Node) -> bool {
+    node.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(ingresses::PORT))
 }
 
 fn is_server(node: &Node, servers: &BTreeSet<String>) -> bool {
@@ -268,15 +277,34 @@ mod tests {
     }
 
     #[test]
+    fn unlabelled_node_leaves_http_ports_only_to_the_service_that_has_them() {
+        let granted = |annotations: Value, entries: Value| {
+            let spec = json!({"ipFamilies": ["IPv4"], "ports": [{"port": 80}, {"port": 443}]});
+            let status = json!({"loadBalancer": {"ingress": entries}});
+            let service = json!({"metadata": {"namespace": "a"}, "spec": spec, "status": status});
+            let service = serde_json::from_value(service).expect("a service");
+            let found = assign(&service, &[server(json!({}), annotations)], &BTreeSet::new(), None);
+            found.entries.iter().flat_map(|entry| entry.ports.iter().flatten()).map(|one| one.port).collect::<Vec<_>>()
+        };
+        let serving = || json!({ingresses::PORT: "10244"});
+        let with_80 = || json!([{"ip": "10.0.0.1", "ports": [{"port": 80, "protocol": "TCP"}]}]);
+
+        assert!(granted(serving(), json!([])).is_empty());
+        assert_eq!(granted(serving(), with_80()), [80]);
+        assert_eq!(granted(serving(), json!([{"ip": "10.0.0.1"}])), [80, 443], "the status of an early release");
+        assert!(granted(json!({ingresses::PORT: "10244", HTTP_NAMESPACES: ""}), with_80()).is_empty());
+    }
+
+    #[test]
     fn service_waiting_for_reserved_port_does_not_block_ingresses() {
         let services = ["a", "kube-system"].map(|namespace| {
             let spec = json!({"type": "LoadBalancer", "ports": [{"port": 22}, {"port": 443}]});
             let service = json!({"metadata": {"namespace": namespace}, "spec": spec});
             Arc::new(serde_json::from_value::<Service>(service).expect("a service"))
         });
-        for (label, is_blocked) in [("true", false), ("false", true)] {
+        for label in ["true", "false"] {
             let nodes = [server(json!({SHARED_ADDRESS: label}), json!({ingresses::PORT: "10244"}))];
-            assert_eq!(rival(&services[1], &services, &nodes, &BTreeSet::new()).is_some(), is_blocked);
+            assert_eq!(rival(&services[1], &services, &nodes, &BTreeSet::new()), None);
         }
     }
 

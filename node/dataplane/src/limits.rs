@@ -65,6 +65,11 @@ pub const INGRESS_STREAMS: u32 = 128;
 /// How long a proxy without a predecessor waits for its Secrets before it serves. Sites that need none must not depend on
 /// a server.
 pub(crate) const INGRESS_FIRST_SECRETS: Duration = Duration::from_secs(2);
+/// First pause before unusable Secrets are read again, as after a refusal by a server that lags. It doubles up to
+/// [`REFERENCE_AGE`].
+pub(crate) const INGRESS_SECRET_RETRY: Duration = Duration::from_secs(2);
+/// The data of a namespace's Secrets may have 1/N of its budget, because the agent and the proxy each have copies.
+pub(crate) const INGRESS_SECRET_SHARE: usize = 4;
 /// How often a draining proxy checks whether clients are left.
 pub(crate) const INGRESS_DRAIN_POLL: Duration = Duration::from_millis(200);
 /// Timeout for connecting to a pod.

@@ -160,7 +160,7 @@ async fn read_secret(mut context: watch::Receiver<Option<Arc<Context>>>, request
     let context = context.wait_for(Option::is_some).await.ok().and_then(|context| (*context).clone());
     // The agent is stopping. An error would make the dataplane drop a certificate.
     let Some(context) = context else { return std::future::pending().await };
-    let found = context.references.secret(&(request.namespace, request.name), request.age).await;
+    let found = context.references.ingress_secret(&(request.namespace, request.name), request.age).await;
     found.map_err(|error| Chain(&error).to_string())?
 }
 
@@ -178,7 +178,8 @@ fn topology(nodes: &SharedReflector<Node>, name: &str) -> Topology {
     let mut settings = proxy::Settings { node_name: name.to_owned(), ..proxy::Settings::default() };
     settings.read_nodes(nodes);
     let node_names = nodes.list().iter().map(|node| (Key::of(&node.metadata).name, internal_addresses(node))).collect();
-    Topology { is_confirmed, zone: settings.zone, node_addresses: settings.nodes, node_names }
+    let labels = nodes.get(&Key::cluster(name)).map(|node| node.metadata.labels.clone().unwrap_or_default());
+    Topology { is_confirmed, labels, zone: settings.zone, node_addresses: settings.nodes, node_names }
 }
 
 fn internal_addresses(node: &Node) -> Vec<IpAddr> {

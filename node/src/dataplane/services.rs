@@ -178,6 +178,7 @@ impl Services {
             log_dir: Some(config.log_dir.clone()),
             cluster_cidr: config.cluster_cidr.clone(),
             node_addresses: inputs.topology.node_addresses,
+            node_labels: inputs.topology.labels,
         });
         let unreachable = self.derive::<Unreachable>(group, |inputs| inputs.unreachable);
         let node_name = self.config.node_name.clone();

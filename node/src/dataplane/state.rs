@@ -88,6 +88,8 @@ pub(crate) struct Topology {
     pub(crate) is_confirmed: bool,
     /// This node's zone; empty if it has none.
     pub(crate) zone: String,
+    /// This node's labels; `None` while its Node is unknown.
+    pub(crate) labels: Option<BTreeMap<String, String>>,
     pub(crate) node_addresses: BTreeSet<IpAddr>,
     /// The internal addresses of each node, for cluster DNS.
     pub(crate) node_names: BTreeMap<String, Vec<IpAddr>>,

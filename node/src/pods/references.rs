@@ -114,6 +114,16 @@ pub struct References {
     silent: Mutex<Option<Instant>>,
     /// Secrets that are in use although no pod references them.
     kept: Mutex<BTreeSet<SecretName>>,
+    /// Those that are no longer in use. The next checkpoint drops them, unless a pod references them.
+    released: Mutex<BTreeSet<SecretName>>,
+}
+
+/// What happens to a cached object when a server responds with 403.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OnForbidden {
+    /// A deleted pod may still need it, to unmount its volumes.
+    Keep,
+    Forget,
 }
 
 /// A snapshot of the objects that one pod references.
@@ -179,6 +189,7 @@ impl References {
             changed: Notify::new(),
             silent: Mutex::default(),
             kept: Mutex::default(),
+            released: Mutex::default(),
         }
     }
 
@@ -201,12 +212,15 @@ impl References {
 
     /// Includes these Secrets in checkpoints, too.
     pub fn retain_secrets(&self, secrets: BTreeSet<SecretName>) {
-        if std::mem::replace(&mut *self.kept.lock(), secrets.clone()) != secrets {
+        let before = std::mem::replace(&mut *self.kept.lock(), secrets.clone());
+        if before != secrets {
+            self.released.lock().extend(before.difference(&secrets).cloned());
             self.changed.notify_one();
         }
     }
 
-    /// Returns the cached objects that `pods` reference, as (ConfigMaps and other kinds, Secrets).
+    /// Returns the cached objects that `pods` reference, as (ConfigMaps and other kinds, Secrets). Also drops the
+    /// Secrets that only Ingresses had used.
     pub fn saved(&self, pods: &[Arc<Pod>]) -> (Vec<Saved>, Vec<Saved>) {
         let cached = self.kept.lock().clone();
         let mut wanted: BTreeSet<_> =
@@ -217,7 +231,8 @@ impl References {
                 wanted.extend(names.map(|(kind, name)| (kind, namespace(pod, kind).to_owned(), name)));
             }
         }
-        let known = self.known.lock();
+        let released = std::mem::take(&mut *self.released.lock());
+        let mut known = self.known.lock();
         // Also include the objects needed to mount their volumes.
         let claims: Vec<_> = wanted.iter().filter(|(kind, ..)| *kind == Kind::Claim).cloned().collect();
         for claim in claims {
@@ -228,6 +243,13 @@ impl References {
             wanted.extend(secrets.map(|(namespace, name)| (Kind::Secret, namespace, name)));
         }
         wanted.extend(known.keys().filter(|(kind, ..)| matches!(kind, Kind::Driver | Kind::Attachment)).cloned());
+        for (namespace, name) in released {
+            let key = (Kind::Secret, namespace, name);
+            if !wanted.contains(&key) {
+                known.remove(&key);
+            }
+        }
+
         let mut saved = (Vec::new(), Vec::new());
         for (kind, namespace, name) in wanted {
             let key = (kind, namespace, name);
@@ -330,9 +352,23 @@ impl References {
         age: Duration,
     ) -> Result<Result<BTreeMap<String, String>, String>, ReferenceError> {
         let found = self.get(Kind::Secret, namespace, name, age).await?;
-        Ok(found
-            .map(|data| texts(&data))
-            .ok_or_else(|| format!("secrets \"{name}\" not found in namespace {namespace}")))
+        Ok(secret_texts(found.as_deref(), namespace, name))
+    }
+
+    /// Like [`Self::secret`], but forgets a Secret that this node may no longer read.
+    pub(crate) async fn ingress_secret(
+        &self,
+        (namespace, name): &SecretName,
+        age: Duration,
+    ) -> Result<Result<BTreeMap<String, String>, String>, ReferenceError> {
+        match self.read(Kind::Secret, namespace, name, age, OnForbidden::Forget).await {
+            Ok(found) => Ok(secret_texts(found.as_deref(), namespace, name)),
+            Err(error) if is_forbidden(&error.source) => Ok(Err(
+                "only nodes that serve Ingresses may read it, and only if it is a TLS or Opaque Secret with tls.crt and \
+                 tls.key, or with password hashes".to_owned(),
+            )),
+            Err(error) => Err(error),
+        }
     }
 
     async fn get(
@@ -341,6 +377,17 @@ impl References {
         namespace: &str,
         name: &str,
         age: Duration,
+    ) -> Result<Option<Arc<Data>>, ReferenceError> {
+        self.read(kind, namespace, name, age, OnForbidden::Keep).await
+    }
+
+    async fn read(
+        &self,
+        kind: Kind,
+        namespace: &str,
+        name: &str,
+        age: Duration,
+        on_forbidden: OnForbidden,
     ) -> Result<Option<Arc<Data>>, ReferenceError> {
         // Both become part of a URL unescaped. No object can have an invalid name, so this is "not found".
         if !is_name(name) || !(namespace.is_empty() || is_name(namespace)) {
@@ -374,6 +421,11 @@ impl References {
         };
         match (fetched, remembered) {
             (Ok(data), _) => Ok(self.remember(key, data)),
+            (Err(source), Some(_)) if on_forbidden == OnForbidden::Forget && is_forbidden(&source) => {
+                self.known.lock().remove(&key);
+                self.changed.notify_one();
+                Err(ReferenceError { kind, namespace: namespace.to_owned(), name: name.to_owned(), source })
+            }
             (Err(_), Some((_, data))) => Ok(data),
             (Err(source), None) => {
                 Err(ReferenceError { kind, namespace: namespace.to_owned(), name: name.to_owned(), source })
@@ -453,6 +505,14 @@ impl References {
 
 fn is_name(name: &str) -> bool {
     dns_subdomain(name).is_empty()
+}
+
+fn is_forbidden(error: &kube::Error) -> bool {
+    matches!(error, kube::Error::Api(status) if status.code == 403)
+}
+
+fn secret_texts(found: Option<&Data>, namespace: &str, name: &str) -> Result<BTreeMap<String, String>, String> {
+    found.map(texts).ok_or_else(|| format!("secrets \"{name}\" not found in namespace {namespace}"))
 }
 
 fn texts(data: &Data) -> BTreeMap<String, String> {

@@ -191,6 +191,13 @@ fn of_problem(route: Option<&Route>, problem: &Problem) -> Finding {
             Cause::Configuration,
             "Correct the annotation, its Secret or the authentication service. The agents' logs have the error.",
         ),
+        reason::AUTH_URL_NOT_PERMITTED | reason::AUTH_URL_NEEDS_PERMISSION => {
+            (Cause::Configuration, "Ask for that permission, or use an authentication service in this namespace.")
+        }
+        reason::OVER_BUDGET => (
+            Cause::Configuration,
+            "Remove rules in this namespace, or ask an administrator to raise pintle.io/namespace-budget.",
+        ),
         reason::NOT_SERVED => {
             (Cause::Configuration, "Remove the annotation, or use an Ingress controller that enforces it.")
         }

@@ -157,7 +157,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
     // These two use a server only as a process, so that a change to its crates does not recompile them.
     ("pintle-harness", &["pintle-client", "pintle-proto", "pintle-base"]),
-    ("pintle-tests", &["pintle-harness", "pintle-client", "pintle-proto", "pintle-base"]),
+    ("pintle-tests", &["pintle-harness", "pintle-client", "pintle-backup", "pintle-proto", "pintle-base"]),
     (
         "pintle-jepsen",
         &[
@@ -179,6 +179,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "pintle-fuzz",
         &[
             "pintle-jepsen",
+            "pintle-dataplane",
             "pintle-store",
             "pintle-raft",
             "pintle-cel",

@@ -1,6 +1,8 @@
 //! Fuzz targets for the languages that any user may send, through the crates' public interfaces. A target panics if it
 //! finds a bug; the fuzzer itself bounds time and memory.
 
+mod patches;
+
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
@@ -14,11 +16,12 @@ use pintle_metrics::tsdb::{self, Tsdb};
 /// The name of a target, its function, and its seed inputs.
 pub type Target = (&'static str, fn(&[u8]), fn() -> Vec<Vec<u8>>);
 
-pub const TARGETS: [Target; 4] = [
+pub const TARGETS: [Target; 5] = [
     ("promql", |data| _ = promql(&text(data)), || seeds(PROMQL)),
     ("logql", |data| _ = logql(&text(data)), || seeds(LOGQL)),
     ("selectors", |data| selectors(&text(data)), || seeds(SELECTORS)),
     ("ingress-annotations", |data| _ = annotations(&text(data)), || seeds(ANNOTATIONS)),
+    ("patch-sequences", patches::run, patches::seeds),
 ];
 
 const PROMQL: &[&str] = &[

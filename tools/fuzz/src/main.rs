@@ -16,6 +16,7 @@ static TARGET: LazyLock<Target> = LazyLock::new(|| {
     let name = std::env::var("PINTLE_FUZZ").unwrap_or_default();
     let all = || {
         let targets = pintle_raft::fuzzing::TARGETS.into_iter().chain(pintle_store::fuzzing::TARGETS);
+        let targets = targets.chain(pintle_dataplane::ingress::fuzzing::TARGETS);
         targets.chain(pintle_cel::fuzzing::TARGETS).chain(pintle_crd::fuzzing::TARGETS).chain(pintle_fuzz::TARGETS)
     };
     if name == "list" {

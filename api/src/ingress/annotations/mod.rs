@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use regex::Regex;
 
 use super::access::{self, Restrictions};
+use super::budget;
 use super::settings::{
     BasicAuth, Canary, CookieAffinity, Cors, ExternalAuth, Settings, SourceRanges, SslRedirect, Timeouts,
 };
@@ -221,9 +222,7 @@ impl<'a> Reader<'_, 'a> {
     }
 
     fn patterns(&mut self, settings: &Settings, paths: impl IntoIterator<Item = &'a str>) -> BTreeMap<String, Regex> {
-        let has_operator = |path: &str| path.contains(|c: char| r"()[]{}*+?|^$\".contains(c));
-        let mut paths: Vec<&str> =
-            paths.into_iter().filter(|path| settings.is_pattern(path) && has_operator(path)).collect();
+        let mut paths: Vec<&str> = paths.into_iter().filter(|path| needs_regex(settings, path)).collect();
         paths.sort_unstable();
         paths.dedup();
         let (mut patterns, mut weight) = (BTreeMap::new(), 0);
@@ -294,14 +293,27 @@ fn bounded(value: &str) -> Parsed<&str> {
     }
 }
 
+/// Whether a path is a pattern with operators.
+pub(super) fn needs_regex(settings: &Settings, path: &str) -> bool {
+    settings.is_pattern(path) && path.contains(|c: char| r"()[]{}*+?|^$\".contains(c))
+}
+
+pub(super) fn anchored(path: &str) -> String {
+    format!("(?i)^(?:{path})")
+}
+
 /// Compiles the `index`th pattern of an Ingress. `weight` sums the cost of compiling all of them.
 fn compile(path: &str, index: usize, weight: &mut usize) -> Parsed<Regex> {
     if index >= INGRESS_PATTERNS_MAX {
         return Err(format!("an Ingress may have at most {INGRESS_PATTERNS_MAX} regular expressions"));
     }
-    let anchored = format!("(?i)^(?:{})", bounded(path)?);
+    let anchored = anchored(bounded(path)?);
     *weight += pattern::weight(&anchored);
-    let compiled = pattern::check_weight(*weight).and_then(|()| pattern::compile(&anchored, INGRESS_PATTERN_BYTES_MAX));
+
+    // Requests fill the cache, so it is in proportion to what the namespace is charged.
+    let cache = 2 * budget::pattern_size(path);
+    let compiled = pattern::check_weight(*weight)
+        .and_then(|()| pattern::compile_with_cache(&anchored, INGRESS_PATTERN_BYTES_MAX, cache));
     compiled.map_err(|error| error.to_string())
 }
 

@@ -2,21 +2,28 @@
 //! reference.
 //!
 //! A node is the user `system:node:NAME` in the group `system:nodes`. A table lists the allowed verbs per resource,
-//! each with a scope that restricts the objects. A compromised node can read the Secrets of its pods, and the TLS
-//! certificates that agents serve to external clients. This authorizer never denies, so RBAC may still allow more.
+//! each with a scope that restricts the objects. A compromised node can read the Secrets of its pods and, if it may
+//! serve Ingresses, their certificates and users. This authorizer never denies, so RBAC may still allow more.
 
+use std::num::NonZeroU16;
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
-use pintle_api::ingress;
+use pintle_api::ingress::class_options::NODE_SELECTOR;
+use pintle_api::ingress::nodes::NodeSelector;
+use pintle_api::ingress::secrets::Purpose;
 use pintle_api::meta::Meta;
 use pintle_api::selector::Fields;
+use pintle_api::{ingress, node_agent, tree};
 
 use super::references::{self, Reference};
 use super::rules::Action;
 use crate::storage::lister::{
-    CLAIMS, GroupResource, INGRESS_CLASSES, INGRESSES, Lister, PODS, SERVICES, VOLUMES, items, name_of, text,
+    CLAIMS, GroupResource, INGRESS_CLASSES, INGRESSES, Lister, NODES, PODS, SECRETS, SERVICES, VOLUMES, items, name_of,
+    text,
 };
 use crate::types::{NODE_SERVICE_PREFIX, UserInfo};
 
@@ -50,7 +57,7 @@ enum Scope {
     ClaimedVolume,
     /// A secret that such a volume names: its driver needs it to mount the volume.
     VolumeSecret,
-    /// A Secret with the certificate or the users of an Ingress or a Gateway that agents serve.
+    /// A Secret with the certificate or the users of an Ingress or a Gateway, if the node serves them.
     Certificate,
 }
 
@@ -167,7 +174,11 @@ fn in_scope(lister: &dyn Lister, scope: Scope, node: &str, action: &Action<'_>) 
             !action.name.is_empty()
                 && lister.pod_on(node, None, "", &|pod| opens(lister, pod, action.namespace, action.name))
         }
-        Scope::Certificate => !action.name.is_empty() && certifies(lister, action.namespace, action.name),
+        Scope::Certificate => {
+            !action.name.is_empty()
+                && serves_ingresses(lister, node)
+                && is_ingress_secret(lister, action.namespace, action.name)
+        }
     }
 }
 
@@ -213,19 +224,43 @@ pub(crate) fn is_own_ingress(lister: &dyn Lister, ingress: &Value) -> bool {
     class.is_some_and(|class| text(&class, "/spec/controller") == ingress::CONTROLLER)
 }
 
-/// Returns true if the Secret is referenced by an Ingress that agents serve, or by the Service of a Gateway.
-fn certifies(lister: &dyn Lister, namespace: &str, secret: &str) -> bool {
-    let names = |ingress: &Value| {
-        items(ingress, "/spec/tls").any(|tls| text(tls, "/secretName") == secret)
-            || ingress::auth_secret(namespace, |key| Meta::of(ingress).annotation(key)) == Some(secret)
+/// True if the Node exists, its agent has an Ingress port, and the administrator's selector includes it.
+fn serves_ingresses(lister: &dyn Lister, name: &str) -> bool {
+    let Some(node) = lister.get(NODES, "", name) else { return false };
+    let port = Meta::of(&node).annotation(node_agent::INGRESS_PORT);
+    // A machine that has changed from the agent to a kubelet keeps the annotation.
+    let has_proxy = port.is_some_and(|port| port.parse::<NonZeroU16>().is_ok())
+        && !node_agent::is_kubelet(text(&node, "/status/nodeInfo/kubeletVersion"));
+
+    let class = lister.get(INGRESS_CLASSES, "", ingress::hosts::CLASS);
+    let selector = NodeSelector::of(class.as_deref().and_then(|class| Meta::of(class).annotation(NODE_SELECTOR)));
+    has_proxy && selector.selects(|key| Meta::of(&node).label(key))
+}
+
+/// True if an Ingress that agents serve, or the Service of a Gateway, names the Secret for what it contains.
+fn is_ingress_secret(lister: &dyn Lister, namespace: &str, name: &str) -> bool {
+    // A deleted Secret must give 404: after a 403, agents of earlier releases keep using their copy.
+    let secret = lister.get(SECRETS, namespace, name);
+    let is_certificate = secret.as_deref().is_none_or(|secret| suits(secret, Purpose::Certificate));
+    let is_user_list = secret.as_deref().is_none_or(|secret| suits(secret, Purpose::Users));
+
+    let mut is_its_ingress = |object: &Value| {
+        let for_tls = items(object, "/spec/tls").any(|tls| text(tls, "/secretName") == name);
+        let for_users = ingress::auth_secret(namespace, |key| Meta::of(object).annotation(key)) == Some(name);
+        ((for_tls && is_certificate) || (for_users && is_user_list)) && is_own_ingress(lister, object)
     };
-    let names_it = |text: &str| ingress::names_secret(text, namespace, secret);
-    lister.find(INGRESSES, Some(namespace), &mut |ingress| names(ingress) && is_own_ingress(lister, ingress)).is_some()
-        || lister
-            .find(SERVICES, Some("kube-system"), &mut |service| {
-                Meta::of(service).annotation(ingress::SECRETS).is_some_and(names_it)
-            })
-            .is_some()
+    let mut is_its_gateway = |service: &Value| {
+        Meta::of(service).annotation(ingress::SECRETS).is_some_and(|list| ingress::names_secret(list, namespace, name))
+    };
+    lister.find(INGRESSES, Some(namespace), &mut is_its_ingress).is_some()
+        || (is_certificate && lister.find(SERVICES, Some("kube-system"), &mut is_its_gateway).is_some())
+}
+
+fn suits(secret: &Value, purpose: Purpose) -> bool {
+    let decode = |value: &Value| STANDARD.decode(value.as_str().unwrap_or_default()).ok();
+    let data: Option<Vec<_>> = tree::entries(secret, "/data").map(|(key, value)| Some((key, decode(value)?))).collect();
+    let Some(data) = data else { return false };
+    purpose.check(text(secret, "/type"), data.iter().map(|(key, value)| (*key, value.as_slice()))).is_ok()
 }
 
 /// True if the field selector selects objects of `node` only. Parsed as it will be when it selects: its text may hold
@@ -346,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn all_nodes_read_tls_secrets_of_served_ingresses() {
+    fn serving_node_reads_tls_secrets_of_served_ingresses() {
         let door = |namespace: &str, secrets: &str| json!({"metadata": {"namespace": namespace, "name": "door", "annotations": {ingress::SECRETS: secrets}}});
         let web = |name: &str, class: &str| {
             json!({"metadata": {"namespace": "a", "name": name},
@@ -355,6 +390,7 @@ mod tests {
         let class =
             |name: &str, controller: &str| json!({"metadata": {"name": name}, "spec": {"controller": controller}});
         let lister = FakeLister::default()
+            .with(NODES, json!({"metadata": {"name": "n1", "annotations": {node_agent::INGRESS_PORT: "10244"}}}))
             .with(INGRESS_CLASSES, class("pintle", ingress::CONTROLLER))
             .with(INGRESS_CLASSES, class("nginx", "k8s.io/ingress-nginx"))
             .with(INGRESSES, web("web", "pintle"))

@@ -54,7 +54,12 @@ pub(super) fn storage_class() -> Value {
 pub(super) fn ingress_class(first: bool) -> Value {
     json!({
         "apiVersion": "networking.k8s.io/v1", "kind": "IngressClass",
-        "metadata": { "name": "pintle", "annotations": { "ingressclass.kubernetes.io/is-default-class": first.to_string(), ingress::hosts::OWNERSHIP: "Strict", ingress::class_options::POLICY_MODE: "Enforce" } },
+        "metadata": { "name": "pintle", "annotations": {
+            "ingressclass.kubernetes.io/is-default-class": first.to_string(),
+            ingress::hosts::OWNERSHIP: "Strict",
+            ingress::class_options::POLICY_MODE: "Enforce",
+            ingress::class_options::AUTH_URL_POLICY: "Enforce",
+        } },
         "spec": { "controller": ingress::CONTROLLER },
     })
 }

@@ -15,7 +15,7 @@ use serde_json::Value;
 use super::omitted::Omitted;
 use super::window::Window;
 use super::{Handler, body, connection, delete, scale};
-use crate::auth::audit;
+use crate::auth::{audit, authz};
 use crate::endpoints::call::Call;
 use crate::endpoints::encode::Form;
 use crate::endpoints::flow_control::Held;
@@ -25,7 +25,7 @@ use crate::limits;
 use crate::protocol::negotiate::{self, Accepted, Format};
 use crate::protocol::request::Query;
 use crate::registry::{self, ListOptions, Patch, PatchKind, Target, WriteOptions, Written};
-use crate::types::{Body, Operation, Response, VirtualCall};
+use crate::types::{Body, Decision, Operation, Response, VirtualCall};
 
 /// The kind, namespace and name that a request addresses, validated against the served kinds.
 pub(super) struct ResourcePath {
@@ -217,6 +217,14 @@ async fn get(handler: &Arc<Handler>, call: &Call, resource_path: &ResourcePath) 
         }
         false => components::get(&handler.ctx, &resource_path.name).await?,
     };
+
+    // A node's access depends on the Secret's content, and the read may have waited for a version that the cache lacked.
+    if call.info.resource == "secrets"
+        && authz::node::node_name(&call.user).is_some()
+        && let Decision::Deny { reason } = handler.ctx.hooks().authz.authorize(&call.user, &call.info)
+    {
+        return Err(authz::forbidden(&call.user, &authz::action_of(&call.info), &reason));
+    }
     Ok(negotiate::bytes_response(StatusCode::OK, form.accepted.format.media_type(), form.object(&object)))
 }
 

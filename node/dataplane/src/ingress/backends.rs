@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use k8s_openapi::api::core::v1::{Service, ServicePort};
+use pintle_api::ingress::auth_urls::ALLOWED_NAMESPACES;
 use pintle_api::ingress::settings::BackendProtocol;
 use pintle_base::rng;
 use pintle_client::Key;
@@ -24,6 +25,8 @@ pub struct Backend {
     /// (CVE-2021-25740).
     pub is_external_name: bool,
     pub app_protocol: BackendProtocol,
+    /// `None` if the Service does not exist.
+    object: Option<Arc<Service>>,
     /// The addresses of the ready pods.
     addresses: Vec<SocketAddr>,
     /// The other pods that serve: those of other zones, and terminating ones. They stand in for failed pods.
@@ -66,6 +69,11 @@ impl Backend {
     /// The addresses of the ready pods.
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
+    }
+
+    /// The Service's list of the other namespaces whose `auth-url` may lead to it.
+    pub fn auth_namespaces(&self) -> Option<&str> {
+        self.object.as_ref()?.metadata.annotations.as_ref()?.get(ALLOWED_NAMESPACES).map(String::as_str)
     }
 
     pub fn has_pods(&self) -> bool {
@@ -116,8 +124,9 @@ impl<'a, F: Fn(&Key) -> Option<Arc<Service>>> Backends<'a, F> {
         if let Some(made) = self.made.get(&(key.clone(), port.clone())) {
             return Arc::clone(made);
         }
-        let backend = (self.find)(&key).and_then(|found| self.make(&found, &port)).unwrap_or_default();
-        let backend = Arc::new(Backend { service: key.to_string(), ..backend });
+        let object = (self.find)(&key);
+        let backend = object.as_ref().and_then(|found| self.make(found, &port)).unwrap_or_default();
+        let backend = Arc::new(Backend { service: key.to_string(), object, ..backend });
         self.made.insert((key, port), Arc::clone(&backend));
         backend
     }

@@ -61,7 +61,7 @@ impl ClassOptions {
 
 /// The addresses of the nodes that serve Ingresses or Gateways. An agent that manages no routes watches no other
 /// Node, but knows these.
-fn serving_nodes(views: &Views) -> Vec<IpAddr> {
+pub fn serving_nodes(views: &Views) -> Vec<IpAddr> {
     let services = views.services.in_namespace("kube-system");
     let slices = views.slices.in_namespace("kube-system");
     let slices = Slices::of(&slices);

@@ -20,16 +20,27 @@ pub struct CompiledIngress {
     pub annotations: Annotations,
     pub metrics: Arc<IngressMetrics>,
     pub auth_failure: Arc<AuthFailure>,
+    /// Why it does not fit into its namespace's budget. Its paths are then not compiled.
+    pub over_budget: Option<String>,
 }
 
 impl CompiledIngress {
     pub fn new(object: Arc<Ingress>) -> Self {
+        Self::charged(object, None)
+    }
+
+    fn charged(object: Arc<Ingress>, over_budget: Option<String>) -> Self {
         #[cfg(test)]
         assert_ne!(object.metadata.generate_name.as_deref(), Some("panic"), "injected by a test");
         let key = Key::of(&object.metadata);
         Self {
             metrics: IngressMetrics::of(&key),
-            annotations: ingresses::annotations(&object),
+            annotations: if over_budget.is_some() {
+                ingresses::annotations_without_patterns(&object)
+            } else {
+                ingresses::annotations(&object)
+            },
+            over_budget,
             auth_failure: Arc::default(),
             key,
             object,
@@ -42,7 +53,7 @@ impl CompiledIngress {
 
     /// Whether it asks for access control that pintle does not enforce, so that all its requests are denied.
     pub fn is_closed(&self) -> bool {
-        self.annotations.restrictions.is_some()
+        self.annotations.restrictions.is_some() || (self.over_budget.is_some() && self.settings().restricts_access())
     }
 
     /// Whether some or all clients are refused. Its requests must then never reach a broader rule.
@@ -80,14 +91,22 @@ pub struct Compiler(BTreeMap<Key, Arc<CompiledIngress>>);
 
 impl Compiler {
     /// Compiles those of `served` that have changed since the last call, and forgets all others.
-    pub fn compile(&mut self, served: Vec<Arc<Ingress>>) -> Vec<Arc<CompiledIngress>> {
+    pub fn compile(
+        &mut self,
+        served: Vec<Arc<Ingress>>,
+        over_budget: &BTreeMap<Key, String>,
+    ) -> Vec<Arc<CompiledIngress>> {
         let previous = &self.0;
         let compile = |object: Arc<Ingress>| {
-            let known = previous.get(&Key::of(&object.metadata));
-            if let Some(known) = known.filter(|known| Arc::ptr_eq(&known.object, &object)) {
+            let key = Key::of(&object.metadata);
+            let known = previous.get(&key);
+            let over_budget = over_budget.get(&key).cloned();
+            if let Some(known) =
+                known.filter(|known| Arc::ptr_eq(&known.object, &object) && known.over_budget == over_budget)
+            {
                 return Arc::clone(known);
             }
-            let mut compiled = CompiledIngress::new(object);
+            let mut compiled = CompiledIngress::charged(object, over_budget);
             // Writing the failure into the status makes a new version too.
             if let Some(known) = known
                 && known.settings().external_auth == compiled.settings().external_auth

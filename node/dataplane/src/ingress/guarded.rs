@@ -34,6 +34,11 @@ impl GuardedPath {
         (!pattern.contains(PATTERN)).then(|| Self::Prefix(pattern.to_ascii_lowercase()))
     }
 
+    /// Covers all matches of a regular expression, without compiling it.
+    pub fn of_pattern(pattern: &str) -> Self {
+        Self::literal(pattern).unwrap_or_else(|| Self::Prefix(literal_prefix(pattern).to_ascii_lowercase()))
+    }
+
     /// The path as a backend reads it, if it is written with percent-encoding.
     pub fn decoded(&self) -> Option<Self> {
         let decoded = |path: &str| path.contains('%').then(|| decode(path).to_ascii_lowercase());

@@ -23,6 +23,8 @@ mod failover_tests;
 mod failures;
 mod filters;
 mod forward;
+#[doc(hidden)]
+pub mod fuzzing;
 mod gateway;
 mod guarded;
 mod head;
@@ -42,6 +44,8 @@ mod settings;
 mod status;
 mod table;
 #[cfg(test)]
+mod tenant_tests;
+#[cfg(test)]
 mod tests;
 mod trust;
 
@@ -59,6 +63,7 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use parking_lot::RwLock;
 use pintle_base::clock;
 use pintle_base::task::{Group, supervise};
+use pintle_client::ingresses::budget::CostCache;
 use pintle_client::json::Lenient;
 use pintle_client::{Key, SharedReflector, ingresses};
 use pintle_rules::gateways;
@@ -73,6 +78,7 @@ use crate::{limits, settled};
 #[doc(hidden)]
 pub use access_log::ACCESS_LOG_DIRECTORY;
 use auth::basic::UserLists;
+use auth::destinations::Destinations;
 use backends::Backends;
 use certificates::Certificates;
 use challenges::Challenges;
@@ -162,9 +168,24 @@ impl Views {
         Self { socket_errors, ..self }
     }
 
+    /// Whether the administrator lets this node serve. While its labels are unknown, it serves with the keys that it has.
+    fn is_selected(&self) -> bool {
+        let selector = ingresses::node_selector(&self.classes);
+        let settings = self.settings.borrow();
+        settings.node_labels.as_ref().is_none_or(|labels| selector.selects(|key| labels.get(key).map(String::as_str)))
+    }
+
+    /// Returns the Services among which are those of the Ingresses and of the Gateways that this node serves.
+    fn own_services(&self) -> Vec<Arc<Service>> {
+        if self.is_selected() { self.services.in_namespace("kube-system") } else { Vec::new() }
+    }
+
     /// Returns the Ingresses of our classes, oldest first, because the older one wins a conflict. Includes Ingresses
     /// with access restrictions, because their paths must be denied.
     fn served(&self) -> Vec<Arc<Ingress>> {
+        if !self.is_selected() {
+            return Vec::new();
+        }
         let mut served = with_quarantined(&self.ingresses);
         served.retain(|ingress| ingresses::is_ours(ingress, &self.classes));
         served.sort_by_key(|ingress| ingress.metadata.creation_timestamp.as_ref().map(|time| time.0));
@@ -290,6 +311,7 @@ async fn follow(views: &Views, mut topology: watch::Receiver<(String, String)>, 
     let mut changes =
         (views.ingresses.changes(), views.classes.changes(), views.services.changes(), views.slices.changes());
     let (mut configs, mut compiler) = (GatewayConfigs::default(), Compiler::default());
+    let mut costs = CostCache::default();
     let mut isolation = Isolation::new("ingress");
     let mut settings = views.settings.clone();
     loop {
@@ -297,12 +319,14 @@ async fn follow(views: &Views, mut topology: watch::Receiver<(String, String)>, 
         *shared.options.write() = Arc::new(options);
 
         let (node, zone) = topology.borrow_and_update().clone();
-        let own = views.services.in_namespace("kube-system");
+        let own = views.own_services();
         let served = views.served();
-        let (table, gates) = isolation.build(|filter| {
+        let over_budget = costs.charge(&served, &views.classes).over_budget;
+        let (mut table, gates) = isolation.build(|filter| {
             let own = filter.admit(&own);
             let configs = configs.read(&own);
-            let served = compiler.compile(filter.admit_or(&served, |ingress| Some(compiled::closed(ingress))));
+            let served =
+                compiler.compile(filter.admit_or(&served, |ingress| Some(compiled::closed(ingress))), &over_budget);
 
             let (mut table, mut gates) = (Table::default(), Gateways::default());
             if !served.is_empty() || !configs.is_empty() {
@@ -317,6 +341,8 @@ async fn follow(views: &Views, mut topology: watch::Receiver<(String, String)>, 
             }
             (table, gates)
         });
+        table.is_disabled = !views.is_selected();
+        table.auth_destinations = Destinations::of(views);
         (*shared.table.write(), *shared.gates.write()) = (Arc::new(table), Arc::new(gates));
         views.startup.send_modify(|startup| startup.has_routes = true);
         tokio::select! {

@@ -175,4 +175,17 @@ mod tests {
             assert_eq!(plain(path), expected, "{path}");
         }
     }
+
+    #[test]
+    fn interpretations_stop_exactly_at_their_limits() {
+        for (excess, fits) in [(-1, true), (0, true), (1, false)] {
+            // Each decoding removes one `25`.
+            let count = limits::PATH_INTERPRETATIONS.saturating_add_signed(excess);
+            let found = interpretations(&format!("/%{}", "25".repeat(count - 1)));
+            assert_eq!(found.map(|paths| paths.len()), fits.then_some(count));
+
+            let bytes = limits::PATH_INTERPRETATION_BYTES.saturating_add_signed(excess);
+            assert_eq!(interpretations(&format!("/{}", "a".repeat(bytes - 1))).is_some(), fits);
+        }
+    }
 }

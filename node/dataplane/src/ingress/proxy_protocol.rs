@@ -188,4 +188,11 @@ mod tests {
             assert!(parse(&v2(command, family, &vec![0; length])).is_err(), "{command} {family} {length}");
         }
     }
+
+    #[test]
+    fn header_stops_exactly_at_its_limit() {
+        let fits = |length: usize| parse(&v2(0x21, 0x11, &vec![0; length - V2_FIXED_BYTES])).is_ok();
+        let limit = limits::PROXY_HEADER_BYTES;
+        assert_eq!([limit - 1, limit, limit + 1].map(fits), [true, true, false]);
+    }
 }

@@ -109,6 +109,12 @@ async fn dispatch(
         return own(StatusCode::METHOD_NOT_ALLOWED, "this is not a forward proxy\n");
     }
     let table = Arc::clone(&shared.table.read());
+    if table.is_disabled {
+        // Both make the client open a new connection, which reaches a node that serves.
+        let mut response = own(StatusCode::MISDIRECTED_REQUEST, "this node is not selected to serve Ingresses\n");
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        return response;
+    }
     let challenges = conn.gate.as_ref().map_or(&table.challenges, |port| &port.challenges);
     if let Some(response) = challenges.answer(request.uri().path()) {
         return own(StatusCode::OK, response.clone());

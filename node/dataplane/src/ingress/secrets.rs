@@ -8,8 +8,11 @@ use std::time::Duration;
 
 use k8s_openapi::api::networking::v1::Ingress;
 use pintle_api::ingress::SECRETS;
+use pintle_api::ingress::budget::Budgets;
+use pintle_api::ingress::class_options::NAMESPACE_BUDGET;
 use pintle_base::clock;
 use pintle_base::task::catch;
+use pintle_client::ingresses::budget::CostCache;
 use pintle_client::{Key, ingresses};
 
 use super::auth::basic::UserList;
@@ -32,7 +35,7 @@ impl Wanted {
             users: served.iter().filter_map(|ingress| ingresses::auth_secret(ingress)).collect(),
             stamps: Vec::new(),
         };
-        for service in views.services.in_namespace("kube-system") {
+        for service in views.own_services() {
             let Some(annotations) = &service.metadata.annotations else { continue };
             wanted.stamps.extend(annotations.get(ingresses::CERTIFICATES).cloned());
             let names = annotations.get(SECRETS).into_iter().flat_map(|text| text.split(','));
@@ -46,22 +49,33 @@ impl Wanted {
 /// Reloads the Secrets when they, Ingresses or Gateways change. Runs until dropped.
 pub async fn follow(views: &Views, secrets: &dyn Secrets, shared: &Shared) {
     let mut changes = (views.ingresses.changes(), views.classes.changes(), views.services.changes());
+    let mut settings = views.settings.clone();
+    let mut costs = CostCache::default();
     let mut problems = BTreeMap::new();
     // The inputs and the time of the last load.
     let (mut last, mut at) = (None, clock::now());
+    let mut pause = limits::REFERENCE_AGE;
     loop {
-        let served = views.served();
+        let mut served = views.served();
+        let charged = costs.charge(&served, &views.classes);
+        served.retain(|ingress| !charged.over_budget.contains_key(&Key::of(&ingress.metadata)));
+
         let specs: Vec<_> =
             served.iter().map(|ingress| ingress.spec.clone().filter(|spec| spec.tls.is_some())).collect();
         let now = (Wanted::of(&served, views), specs);
         let is_news = last.as_ref() != Some(&now);
-        if is_news || at.elapsed() >= limits::REFERENCE_AGE {
-            at = clock::now();
+        if is_news || at.elapsed() >= pause {
             let age = if is_news { Duration::ZERO } else { limits::REFERENCE_AGE };
-            let found = load(secrets, &now.0, age, &served, shared).await;
+            let reader =
+                Reader { secrets, age, budgets: &charged.budgets, bytes: BTreeMap::new(), read: BTreeSet::new() };
+            let found = load(reader, &now.0, &served, shared).await;
+            at = clock::now();
             views.startup.send_modify(|startup| startup.has_secrets = true);
+
+            pause = if found.is_empty() { limits::REFERENCE_AGE } else { limits::REFERENCE_AGE.min(pause * 2) };
             for (key, error) in found.iter().filter(|(key, error)| problems.get(*key) != Some(*error)) {
                 tracing::warn!(secret = %key, error, "cannot use a Secret of an Ingress or Gateway");
+                pause = limits::INGRESS_SECRET_RETRY;
             }
             (last, problems) = (Some(now), found);
         }
@@ -69,30 +83,59 @@ pub async fn follow(views: &Views, secrets: &dyn Secrets, shared: &Shared) {
             () = changes.0.changed() => (),
             () = changes.1.changed() => (),
             () = changes.2.changed() => (),
-            () = clock::sleep(limits::REFERENCE_AGE) => (),
+            Ok(()) = settings.changed() => (),
+            () = clock::sleep(pause.saturating_sub(at.elapsed())) => (),
         }
         clock::sleep(limits::PROXY_SETTLE).await;
     }
 }
 
-/// Reads the Secrets, at most `age` old, and puts them to use. Returns what is wrong with them.
-async fn load(
-    secrets: &dyn Secrets,
-    wanted: &Wanted,
+/// Reads the Secrets of one load, until their namespace has used its share. Their sizes are unknown beforehand.
+struct Reader<'a> {
+    secrets: &'a dyn Secrets,
     age: Duration,
+    budgets: &'a Budgets,
+    /// The size of what has been read, by namespace.
+    bytes: BTreeMap<String, usize>,
+    read: BTreeSet<Key>,
+}
+
+impl Reader<'_> {
+    async fn read(&mut self, key: &Key) -> Result<BTreeMap<String, String>, String> {
+        let share = self.budgets.limit(&key.namespace) / limits::INGRESS_SECRET_SHARE;
+        let bytes = self.bytes.entry(key.namespace.clone()).or_default();
+        if *bytes >= share {
+            return Err(format!(
+                "other Secrets of this namespace take all of its {} KiB; shrink them, or have {NAMESPACE_BUDGET} of the \
+                 IngressClass pintle raised",
+                share / 1024
+            ));
+        }
+
+        self.read.insert(key.clone());
+        let data = self.secrets.read(key, self.age).await?;
+        *bytes += data.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>();
+        Ok(data)
+    }
+}
+
+/// Reads the Secrets and puts them to use. Returns what is wrong with them.
+async fn load(
+    mut reader: Reader<'_>,
+    wanted: &Wanted,
     served: &[Arc<Ingress>],
     shared: &Shared,
 ) -> BTreeMap<Key, String> {
     let (mut loaded, mut lists, mut problems) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
     for key in &wanted.certificates {
-        match secrets.read(key, age).await.and_then(|data| parse(|| certificates::read(&data))?) {
+        match reader.read(key).await.and_then(|data| parse(|| certificates::read(&data))?) {
             Ok(certificate) => drop(loaded.insert(key.clone(), Arc::new(certificate))),
             Err(error) => drop(problems.insert(key.clone(), error)),
         }
     }
     shared.certificates.replace(served, loaded);
     for key in &wanted.users {
-        let problem = match secrets.read(key, age).await.and_then(|data| parse(|| UserList::read(&data))) {
+        let problem = match reader.read(key).await.and_then(|data| parse(|| UserList::read(&data))) {
             Ok((list, problem)) => {
                 lists.insert(key.clone(), Arc::new(list));
                 problem
@@ -104,7 +147,7 @@ async fn load(
     shared.users.replace(lists);
     let states = wanted.certificates.union(&wanted.users).map(|key| (key.clone(), problems.get(key).cloned()));
     shared.certificates.set_secret_states(states.collect());
-    secrets.keep(wanted.certificates.union(&wanted.users).cloned().collect());
+    reader.secrets.keep(reader.read);
     problems
 }
 

@@ -1,6 +1,6 @@
 //! What the proxy must know about its node and cluster, beyond the objects in its caches.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
 
@@ -18,4 +18,6 @@ pub struct Settings {
     pub cluster_cidr: String,
     /// The internal and external addresses of the nodes that the agent knows.
     pub node_addresses: BTreeSet<IpAddr>,
+    /// The labels of this node; `None` while they are unknown.
+    pub node_labels: Option<BTreeMap<String, String>>,
 }

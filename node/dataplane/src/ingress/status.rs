@@ -153,7 +153,7 @@ impl State<'_> {
             let object = &*ingress.object;
             let mut secrets = ingresses::secrets(object).into_iter().chain(ingresses::auth_secret(object));
             if let Some(uid) = &object.metadata.uid
-                && secrets.all(|key| self.inputs.secrets.contains_key(&key))
+                && (ingress.over_budget.is_some() || secrets.all(|key| self.inputs.secrets.contains_key(&key)))
             {
                 let routes = declared.iter().map(|one| self.route(ingress, one, *auth_failure)).collect();
                 let generation = object.metadata.generation.unwrap_or_default();
@@ -208,6 +208,11 @@ impl State<'_> {
     }
 
     fn route(&self, ingress: &CompiledIngress, declared: &Declared, auth_failure: Option<&str>) -> Route {
+        if let Some(cause) = &ingress.over_budget {
+            let problem = Problem::failing(reason::OVER_BUDGET, format!("the whole Ingress is not served: {cause}"));
+            return Route { problems: vec![problem], ..declared.status.clone() };
+        }
+
         // A redirect needs no backend, but the API demands the name of one.
         let needs_backend = ingress.settings().redirect.is_none();
         let auth = self.auth_service_problem(ingress, declared).or_else(|| auth_failure.map(auth_url_problem));
@@ -288,6 +293,10 @@ impl State<'_> {
         let AuthServer::Service { namespace, name, origin } = &settings.external_auth.as_ref()?.server else {
             return None;
         };
+        // The controller reports that. The state of such a Service is not for this tenant to see.
+        if !self.inputs.table.auth_destinations.permits(ingress, declared.auth_backend.as_deref()) {
+            return None;
+        }
         let pods = declared.auth_backend.as_ref()?.addresses();
         let protocol = if origin.is_tls { BackendProtocol::Https } else { BackendProtocol::Http };
         let is_usable = pods.iter().any(|&address| !self.inputs.errors.contains_key(&Peer { address, protocol }));

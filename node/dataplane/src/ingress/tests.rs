@@ -23,7 +23,7 @@ use crate::permits::Permits;
 use crate::sockets::Phase;
 use crate::tls;
 
-const DEADLINE: Duration = Duration::from_secs(30);
+pub(super) const DEADLINE: Duration = Duration::from_secs(30);
 const GATEWAY: ([u8; 4], u16) = ([10, 96, 0, 9], 80);
 /// `alice:secret`, and `alice:wrong`.
 const ALICE: &str = "Authorization: Basic YWxpY2U6c2VjcmV0";
@@ -77,7 +77,7 @@ async fn application(
 }
 
 /// Starts a pod that speaks HTTP/1.1 and h2c. Returns its port and the number of connections that it has accepted.
-async fn pod() -> (u16, Arc<AtomicUsize>) {
+pub(super) async fn pod() -> (u16, Arc<AtomicUsize>) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("bound");
     let (port, accepted) = (listener.local_addr().expect("address").port(), Arc::new(AtomicUsize::new(0)));
     let count = Arc::clone(&accepted);
@@ -107,7 +107,7 @@ impl Secrets for Users {
 }
 
 /// An Ingress for the host `a`, with one path and annotations of ingress-nginx.
-fn ingress(path: &str, service: &str, annotations: &[(&str, &str)]) -> Value {
+pub(super) fn ingress(path: &str, service: &str, annotations: &[(&str, &str)]) -> Value {
     let annotations: BTreeMap<_, _> =
         annotations.iter().map(|(name, value)| (format!("nginx.ingress.kubernetes.io/{name}"), value)).collect();
     let backend = json!({ "service": { "name": service, "port": { "number": 80 } } });
@@ -116,18 +116,20 @@ fn ingress(path: &str, service: &str, annotations: &[(&str, &str)]) -> Value {
         "spec": { "ingressClassName": "pintle", "rules": [{ "host": "a", "http": { "paths": paths } }] } })
 }
 
-fn cache<K: pintle_client::reflector::Reflected>(objects: impl IntoIterator<Item = Value>) -> SharedReflector<K> {
+pub(super) fn cache<K: pintle_client::reflector::Reflected>(
+    objects: impl IntoIterator<Item = Value>,
+) -> SharedReflector<K> {
     let reflector = SharedReflector::detached();
     reflector.replace(objects.into_iter().map(|object| serde_json::from_value(object).expect("an object")).collect());
     reflector
 }
 
 /// The Service `web` has one pod and an address where nobody listens, `two` has two pods, and `none` has none.
-struct Proxy {
+pub(super) struct Proxy {
     address: SocketAddr,
     web: u16,
-    web_connections: Arc<AtomicUsize>,
-    views: Views,
+    pub web_connections: Arc<AtomicUsize>,
+    pub views: Views,
 }
 
 impl Proxy {
@@ -136,7 +138,7 @@ impl Proxy {
     }
 
     /// `options` are the annotations of the IngressClass.
-    async fn with_options(
+    pub async fn with_options(
         ingresses: impl IntoIterator<Item = Value>,
         options: &[(&str, &str)],
         settings: Settings,
@@ -175,7 +177,7 @@ impl Proxy {
         TcpStream::connect(self.address).await.expect("connected")
     }
 
-    async fn get(&self, target: &str, headers: &[&str]) -> String {
+    pub async fn get(&self, target: &str, headers: &[&str]) -> String {
         exchange(self.connect().await, &format!("GET {target}"), headers, "").await
     }
 
@@ -211,7 +213,7 @@ async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, line: &str, h
 }
 
 #[track_caller]
-fn check(response: &str, status: u16, parts: &[&str]) {
+pub(super) fn check(response: &str, status: u16, parts: &[&str]) {
     assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{response}");
     for part in parts {
         match part.strip_prefix('!') {

@@ -138,4 +138,12 @@ mod tests {
             check("10.244.0.0/16, 10.0.0.11, fd00:1::/64", peer, &["192.0.2.1"], Some("192.0.2.1"));
         }
     }
+
+    #[test]
+    fn forwarded_hops_stop_exactly_at_their_limit() {
+        for (excess, client) in [(-1, Some("192.0.2.1")), (0, Some("192.0.2.1")), (1, None)] {
+            let proxies = ",10.0.0.1".repeat(limits::FORWARDED_HOPS.saturating_add_signed(excess) - 1);
+            check("10.0.0.1", "10.0.0.1", &[&format!("192.0.2.1{proxies}")], client);
+        }
+    }
 }

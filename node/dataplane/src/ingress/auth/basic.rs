@@ -130,3 +130,15 @@ fn challenge(realm: &str) -> ProxyResponse {
     headers::set(response.headers_mut(), "www-authenticate", &format!(r#"Basic realm="{realm}""#));
     response
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_stop_exactly_at_their_limit() {
+        let fits = |length: usize| credentials(&format!("Basic {}", STANDARD.encode(":".repeat(length)))).is_some();
+        let limit = limits::CREDENTIALS_BYTES;
+        assert_eq!([limit - 1, limit, limit + 1].map(fits), [true, true, false]);
+    }
+}

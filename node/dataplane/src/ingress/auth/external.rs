@@ -1,10 +1,10 @@
 //! External authentication (`auth-url`): a service sees each request's headers, and 2xx lets the request pass.
 //!
-//! Invariants: the service's response body never reaches the client. The author of an Ingress cannot make the agent
-//! connect to the node's loopback or to a link-local address, where cloud metadata is served.
+//! Invariants: the service's response body never reaches the client. The author of an Ingress can make the agent
+//! connect only to [`Destinations`] that are permitted.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 
 use http::header::{self, HeaderMap, HeaderName};
@@ -18,6 +18,7 @@ use pintle_wire::tls::{CaBundle, client_builder};
 use pintle_wire::{http1, tls};
 use tokio::net::{TcpStream, lookup_host};
 
+use super::destinations::{Destinations, permits_route};
 use crate::ingress::body::{ProxyResponse, RequestBody, own};
 use crate::ingress::forward::Forwarding;
 use crate::ingress::headers;
@@ -60,6 +61,13 @@ pub async fn check(
     pool: &Pool,
 ) -> Result<Granted, Box<ProxyResponse>> {
     let ingress = &matched.route.ingress;
+    if !table.auth_destinations.permits(ingress, matched.route.auth_backend.as_deref()) {
+        return Err(Box::new(own(
+            StatusCode::FORBIDDEN,
+            "access denied: the auth-url for this address is not permitted\n",
+        )));
+    }
+
     let failure = match ask_and_record(auth, matched, table, pool).await {
         Ok((status, headers)) if status.is_success() => return Ok(Granted(headers)),
         Ok((status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN), headers)) => {
@@ -98,8 +106,14 @@ async fn ask_and_record(
             _ => failure.record("the response is neither 2xx, 401 nor 403"),
         },
         Ok(Err(_)) => match auth.server {
-            AuthServer::Remote(_) => failure.record("the name lookup, the connection or the TLS handshake fails"),
-            AuthServer::SameHost => failure.record("this host has no working rule without authentication for its path"),
+            AuthServer::Remote(_) => failure.record(
+                "the name lookup, the connection or the TLS handshake fails, or the address is that of a pod, a \
+                 Service or a node",
+            ),
+            AuthServer::SameHost => failure.record(
+                "this host has no working rule without authentication for its path, or the Service of another \
+                 namespace's rule needs the annotation pintle.io/auth-url-from",
+            ),
             // Its pods are probed, which also shows when they are back.
             AuthServer::Service { .. } => (),
         },
@@ -117,7 +131,8 @@ async fn ask(
 ) -> Result<(StatusCode, HeaderMap), String> {
     let forwarding = match (&auth.server, &matched.route.auth_backend) {
         (AuthServer::Remote(origin), _) => {
-            return Ok(head_of(ask_remote(origin, request).await.map_err(|error| Chain(&error).to_string())?).await);
+            let response = ask_remote(origin, request, &table.auth_destinations).await;
+            return Ok(head_of(response.map_err(|error| Chain(&error).to_string())?).await);
         }
         (AuthServer::Service { origin, .. }, Some(backend)) => {
             let protocol = if origin.is_tls { BackendProtocol::Https } else { BackendProtocol::Http };
@@ -128,6 +143,9 @@ async fn ask(
             let route = table.find(matched.head.host, request.uri().path()).ok();
             let route = route.filter(|route| !route.ingress.is_closed() && !route.ingress.settings().requires_login());
             let route = route.ok_or("the host has no rule without authentication for the path of auth-url")?;
+            if !permits_route(&matched.route.ingress.key.namespace, route, matched.client) {
+                return Err("the path of auth-url leads to a restricted rule of another namespace".to_owned());
+            }
             let protocol = route.ingress.settings().backend_protocol.unwrap_or(route.backend.app_protocol);
             Forwarding { protocol, ..Forwarding::new(&route.backend, matched.client) }
         }
@@ -155,11 +173,17 @@ fn subrequest(auth: &ExternalAuth, matched: &Matched<'_>) -> http::Result<Reques
     Ok(request)
 }
 
-async fn ask_remote(origin: &Origin, request: Request<RequestBody>) -> io::Result<Response<Incoming>> {
+async fn ask_remote(
+    origin: &Origin,
+    request: Request<RequestBody>,
+    destinations: &Destinations,
+) -> io::Result<Response<Incoming>> {
+    // The name is resolved once, so the checked addresses are those that are connected to.
     let resolved = lookup_host((origin.host.as_str(), origin.port)).await?;
-    let addresses: Vec<SocketAddr> = resolved.filter(|address| !is_node_local(address.ip())).collect();
+    let addresses: Vec<SocketAddr> =
+        resolved.filter(|address| destinations.permits_address(origin, address.ip())).collect();
     if addresses.is_empty() {
-        return Err(io::Error::other("auth-url must not lead to a loopback or link-local address"));
+        return Err(io::Error::other("auth-url must not lead to a loopback, link-local, pod, Service or node address"));
     }
     let stream = TcpStream::connect(&addresses[..]).await?;
     stream.set_nodelay(true)?;
@@ -174,13 +198,6 @@ async fn ask_remote(origin: &Origin, request: Request<RequestBody>) -> io::Resul
     response.map_err(io::Error::other)
 }
 
-fn is_node_local(address: IpAddr) -> bool {
-    match address.to_canonical() {
-        IpAddr::V4(v4) => v4.is_loopback() || v4.is_link_local() || v4.octets()[0] == 0,
-        IpAddr::V6(v6) => v6.is_loopback() || v6.is_unicast_link_local() || v6.is_unspecified(),
-    }
-}
-
 /// Reads a short body to its end, so that the connection can be used again.
 async fn head_of(response: Response<Incoming>) -> (StatusCode, HeaderMap) {
     let (head, body) = response.into_parts();
@@ -193,20 +210,5 @@ async fn head_of(response: Response<Incoming>) -> (StatusCode, HeaderMap) {
 fn copy(name: HeaderName, from: &HeaderMap, to: &mut HeaderMap) {
     for value in from.get_all(&name) {
         to.append(&name, value.clone());
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn addresses_that_only_the_node_can_reach_are_recognised() {
-        let is_local = |address: &str| is_node_local(address.parse().expect("an address"));
-        assert_eq!(
-            ["127.0.0.2", "0.0.0.0", "169.254.0.1", "::ffff:127.0.0.1", "::1", "::", "fe80::1"].map(is_local),
-            [true; 7]
-        );
-        assert_eq!(["10.0.0.1", "192.0.2.1", "2001:db8::1"].map(is_local), [false; 3]);
     }
 }

@@ -127,4 +127,12 @@ mod tests {
         let file = "\u{feff}a:1\r\n# b:2\n\nc:3:Carol\rbroken\n d:4 ";
         assert_eq!(entries(file).collect::<Vec<_>>(), [("a", "1"), ("c", "3"), ("d", "4")]);
     }
+
+    #[test]
+    fn bcrypt_cost_stops_exactly_at_its_limit() {
+        let digest = "IrJyV0T67tY3.Y4aVGjrb.0gYnT.IhNp.kRM9J7m/C/yrRKu0jGJ6";
+        let fits = |cost: u32| PasswordHash::parse(&format!("$2y${cost}${digest}")).is_some();
+        let limit = limits::BCRYPT_COST;
+        assert_eq!([limit - 1, limit, limit + 1].map(fits), [true, true, false]);
+    }
 }

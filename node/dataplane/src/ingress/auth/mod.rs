@@ -3,5 +3,6 @@
 //! Invariant: a request passes only after a positive result. Every error refuses it.
 
 pub mod basic;
+pub mod destinations;
 pub mod external;
 mod htpasswd;

@@ -15,10 +15,11 @@ use k8s_openapi::api::networking::v1::{HTTPIngressPath, IngressBackend};
 use pintle_api::ingress::Restrictions;
 use pintle_api::ingress::hosts::Ownership;
 use pintle_api::ingress::settings::AuthServer;
-use pintle_client::Key;
+use pintle_client::{Key, ingresses};
 use pintle_rules::ingress_status;
 use regex::Regex;
 
+use super::auth::destinations::Destinations;
 use super::backends::{Backend, Backends};
 use super::challenges::Challenges;
 use super::compiled::CompiledIngress;
@@ -111,6 +112,8 @@ impl Rule {
         let matches = match route.pattern() {
             Some(regex) if is_pattern => PathMatch::Pattern(regex.clone()),
             None if is_pattern => PathMatch::Broad(GuardedPath::literal(&route.path)?),
+            // The pattern of a closed Ingress covers at least what it would if it were served.
+            _ if ingress.settings().is_pattern(&route.path) => PathMatch::Broad(GuardedPath::of_pattern(&route.path)),
             _ if ingress.is_guarded() => PathMatch::Broad(GuardedPath::new(&spec.path_type, &route.path)),
             _ if is_exact => PathMatch::Exact,
             _ => PathMatch::Segments,
@@ -200,6 +203,9 @@ impl VirtualHost {
 pub struct Table {
     /// ACME challenges, which take precedence over all rules.
     pub challenges: Challenges,
+    /// Whether the administrator's node selector leaves this node out.
+    pub is_disabled: bool,
+    pub auth_destinations: Destinations,
     /// The routes of each Ingress, for its status.
     pub declared: Vec<(Arc<CompiledIngress>, Vec<Declared>)>,
     /// By lower-case host. A leading dot is a wildcard for one label, and the empty host matches all.
@@ -220,7 +226,11 @@ impl Table {
     {
         let mut table = Self { is_strict: ownership == Ownership::Strict, ..Self::default() };
         for ingress in served {
-            table.add(ingress, backends);
+            if ingress.over_budget.is_some() {
+                table.add_over_budget(ingress);
+            } else {
+                table.add(ingress, backends);
+            }
         }
         table.sites.values_mut().for_each(VirtualHost::finish);
         table
@@ -278,13 +288,47 @@ impl Table {
         }
         self.declared.push((Arc::clone(ingress), declared));
         self.defaults.extend(default);
-        for tls in spec.tls.iter().flatten() {
-            let listed = tls.hosts.as_deref().unwrap_or_default();
-            // An entry without hosts is for those of the rules.
-            let of_rules = spec.rules.iter().flatten().filter(|_| listed.is_empty());
-            self.tls_hosts
-                .extend(listed.iter().chain(of_rules.filter_map(|rule| rule.host.as_ref())).map(|host| site(host)));
+
+        let mut lists = spec.tls.iter().flatten().map(|tls| tls.hosts.as_deref().unwrap_or_default());
+        self.tls_hosts.extend(lists.clone().flatten().map(|host| site(host)));
+        // An entry without hosts is for those of the rules.
+        if lists.any(<[String]>::is_empty) {
+            self.tls_hosts.extend(spec.rules.iter().flatten().filter_map(|rule| rule.host.as_deref()).map(site));
         }
+    }
+
+    /// Adds only what keeps the requests of an unserved Ingress from others: its hosts and, if it is guarded, its paths.
+    fn add_over_budget(&mut self, ingress: &Arc<CompiledIngress>) {
+        let Some(spec) = &ingress.object.spec else { return };
+        let backend = Arc::<Backend>::default();
+        let route = |path: &str| Route {
+            ingress: Arc::clone(ingress),
+            path: path.to_owned(),
+            backend: Arc::clone(&backend),
+            auth_backend: None,
+            canary: None,
+        };
+        let default = (ingress.is_guarded() && spec.default_backend.is_some()).then(|| route(""));
+        for rule in spec.rules.iter().flatten() {
+            let host = rule.host.as_deref().unwrap_or_default();
+            let site = self.sites.entry(site(host)).or_default();
+            site.add_ingress(ingress, !host.is_empty(), default.as_ref());
+            if ingress.is_guarded() {
+                let paths = rule.http.iter().flat_map(|http| &http.paths);
+                site.rules
+                    .extend(paths.filter_map(|path| Rule::new(path, route(path.path.as_deref().unwrap_or_default()))));
+            }
+        }
+        self.has_guarded_default |= default.is_some();
+        self.defaults.extend(default);
+
+        // In the status, the first path stands for all.
+        let first = ingresses::paths(&ingress.object).next();
+        let status = first
+            .map(|(host, path)| ingress_status::Route::new(host, path.path.as_deref().unwrap_or("/"), &path.backend));
+        let declared =
+            Declared { status: status.unwrap_or_default(), backend, auth_backend: None, is_invalid: false, rule: None };
+        self.declared.push((Arc::clone(ingress), vec![declared]));
     }
 
     /// The other Ingress that takes or denies the requests for a path of `ingress`.

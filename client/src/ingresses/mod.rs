@@ -1,9 +1,15 @@
 //! Selects the Ingresses that pintle serves itself, and defines the names that its controller and agents share.
 
-use std::collections::BTreeSet;
+#[doc(hidden)]
+pub mod budget;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressClass};
+use pintle_api::ingress::auth_urls::AuthUrlPolicy;
+use pintle_api::ingress::class_options::NODE_SELECTOR;
 use pintle_api::ingress::hosts::{self, Ownership};
+use pintle_api::ingress::nodes::NodeSelector;
 use pintle_api::ingress::{self, Annotations, CONTROLLER, OLD_CLASS, class_of};
 
 use crate::object::Key;
@@ -12,7 +18,7 @@ use crate::reflector::SharedReflector;
 /// The Service in `kube-system` that routes clients to the agents.
 pub const SERVICE: &str = "pintle-ingress";
 /// Annotation of a Node: the port on which its agent serves Ingresses.
-pub const PORT: &str = "pintle.io/ingress-port";
+pub const PORT: &str = pintle_api::node_agent::INGRESS_PORT;
 /// Annotation of that Service, whose value changes whenever a Secret of an Ingress changes.
 pub const CERTIFICATES: &str = "pintle.io/certificates";
 
@@ -40,15 +46,43 @@ pub fn ownership(classes: &SharedReflector<IngressClass>) -> Ownership {
     )
 }
 
+/// Internal. The nodes that may serve Ingresses and Gateways.
+#[doc(hidden)]
+pub fn node_selector(classes: &SharedReflector<IngressClass>) -> NodeSelector {
+    NodeSelector::of(class_options(classes).get(NODE_SELECTOR).map(String::as_str))
+}
+
+/// Internal. The cluster's rules for `auth-url`.
+#[doc(hidden)]
+pub fn auth_url_policy(classes: &SharedReflector<IngressClass>) -> AuthUrlPolicy {
+    let options = class_options(classes);
+    AuthUrlPolicy::of(|key| options.get(key).map(String::as_str))
+}
+
+/// The annotations of the IngressClass `pintle`.
+fn class_options(classes: &SharedReflector<IngressClass>) -> BTreeMap<String, String> {
+    classes.get(&Key::cluster(hosts::CLASS)).and_then(|class| class.metadata.annotations.clone()).unwrap_or_default()
+}
+
 pub fn annotation<'a>(ingress: &'a Ingress, key: &str) -> Option<&'a str> {
     Some(ingress.metadata.annotations.as_ref()?.get(key)?)
 }
 
 /// Reads what the annotations of an Ingress ask for. Compiles its regular expressions.
 pub fn annotations(ingress: &Ingress) -> Annotations {
+    read_annotations(ingress, paths(ingress).filter_map(|(_, path)| path.path.as_deref()))
+}
+
+/// Internal. As [`annotations`], but neither compiles nor checks the paths.
+#[doc(hidden)]
+pub fn annotations_without_patterns(ingress: &Ingress) -> Annotations {
+    read_annotations(ingress, [])
+}
+
+fn read_annotations<'a>(ingress: &'a Ingress, paths: impl IntoIterator<Item = &'a str>) -> Annotations {
     let all = ingress.metadata.annotations.iter().flatten().map(|(key, value)| (key.as_str(), value.as_str()));
     let namespace = ingress.metadata.namespace.as_deref().unwrap_or_default();
-    Annotations::read(namespace, all, paths(ingress).filter_map(|(_, path)| path.path.as_deref()))
+    Annotations::read(namespace, all, paths)
 }
 
 pub fn is_canary(ingress: &Ingress) -> bool {
