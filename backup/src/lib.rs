@@ -6,6 +6,8 @@
 
 pub mod archive;
 pub mod changes;
+#[doc(hidden)]
+pub mod envelope;
 pub mod name;
 pub mod retention;
 mod s3;
@@ -14,5 +16,7 @@ mod secret;
 mod target;
 
 pub use s3::{Bucket, BucketError, Credentials};
+#[doc(hidden)]
+pub use seal::OtherSecret;
 pub use secret::{InvalidSecret, Secret};
 pub use target::{Entry, Target};

@@ -6,7 +6,8 @@
 //!
 //! A chunk is [`CHUNK`] bytes and a tag; the last one is shorter, and may be only a tag. Its nonce is its number and a
 //! flag for the last one, so no chunk can be changed, moved, dropped or added. The random salt gives each file its own
-//! key.
+//! key. The salt begins with the id of the secret and a checksum of that id, except in files of releases up to
+//! `98433dc5`.
 //!
 //! Always holds: a reader returns only authenticated bytes, and reports the end only after the last chunk.
 
@@ -16,6 +17,7 @@ use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use ring::rand::{SecureRandom, SystemRandom};
 
 use crate::Secret;
+use crate::secret::{ID_BYTES, short_hash};
 
 /// The prefix that files of every format version start with.
 pub(crate) const FAMILY: &[u8] = b"pintle-backup/";
@@ -24,6 +26,14 @@ const SALT: usize = 32;
 const CHECK: usize = 16;
 const CHUNK: usize = 64 << 10;
 const TAG: usize = 16;
+
+/// Internal. The cause of a `PermissionDenied` for a file that names its secret.
+#[derive(Debug, thiserror::Error)]
+#[error("the secret does not fit: the file needs the backup secret with the ID {needed}, and this one has {given}")]
+pub struct OtherSecret {
+    needed: String,
+    given: String,
+}
 
 struct Cipher {
     key: LessSafeKey,
@@ -55,6 +65,9 @@ impl<W: Write> Sealer<W> {
     pub fn new(mut sink: W, secret: &Secret) -> io::Result<Self> {
         let mut salt = [0; SALT];
         SystemRandom::new().fill(&mut salt).map_err(io::Error::other)?;
+        let id = secret.id_bytes();
+        salt[..2 * ID_BYTES].copy_from_slice(&[id, short_hash(&id)].concat());
+
         sink.write_all(&[&MAGIC[..], &salt, &secret.subkey(b"check", &salt)[..CHECK]].concat())?;
         Ok(Self { sink, cipher: Cipher::new(secret, &salt)?, chunk: Vec::new() })
     }
@@ -117,11 +130,10 @@ impl<R: Read> Opener<R> {
         if magic != MAGIC {
             return Err(invalid("the backup has a newer format; use the version of pintle that wrote it"));
         }
-        if *check != secret.subkey(b"check", salt)[..CHECK] {
-            let text = "the secret does not fit: it is wrong, or the backup is from another cluster";
-            return Err(io::Error::new(ErrorKind::PermissionDenied, text));
-        }
-        Ok(Self { source, cipher: Cipher::new(secret, salt)?, chunk: io::Cursor::default(), state: State::Reading })
+
+        let fitting = secret.candidates().find(|candidate| *check == candidate.subkey(b"check", salt)[..CHECK]);
+        let fitting = fitting.ok_or_else(|| mismatch(secret, salt))?;
+        Ok(Self { source, cipher: Cipher::new(&fitting, salt)?, chunk: io::Cursor::default(), state: State::Reading })
     }
 
     fn open_next(&mut self) -> io::Result<()> {
@@ -149,6 +161,19 @@ impl<R: Read> Read for Opener<R> {
             }
         }
     }
+}
+
+/// The error for a file with this `salt` whose key check fails.
+fn mismatch(secret: &Secret, salt: &[u8]) -> io::Error {
+    let (id, rest) = salt.split_at(ID_BYTES);
+    if !rest.starts_with(&short_hash(id)) {
+        let text = "the secret does not fit: it is wrong, or the backup is from another cluster or before a rotation";
+        return io::Error::new(ErrorKind::PermissionDenied, text);
+    }
+    if secret.candidates().any(|candidate| candidate.id_bytes() == id) {
+        return damaged();
+    }
+    io::Error::new(ErrorKind::PermissionDenied, OtherSecret { needed: hex::encode(id), given: secret.id() })
 }
 
 pub(crate) fn damaged() -> io::Error {
@@ -202,6 +227,26 @@ mod tests {
         for order in [&[0][..], &[0, 1], &[0, 2], &[1, 0, 2], &[0, 1, 2, 2]] {
             let file: Vec<u8> = order.iter().fold(header.to_vec(), |file, at| [&file, chunks[*at]].concat());
             assert!(opened(&file, b"a").is_err(), "{order:?}");
+        }
+    }
+
+    #[test]
+    fn fallback_opens_files_and_never_encrypts() {
+        let mut secret = Secret::derive(b"b");
+        secret.add_fallback(&Secret::derive(b"a"));
+        assert!(Opener::new(&sealed(b"old")[..], &secret).is_ok());
+
+        let file = Sealer::new(Vec::new(), &secret).and_then(Sealer::finish).expect("sealed");
+        let error = opened(&file, b"a").expect_err("refused").to_string();
+        assert!(error.contains(&format!("with the ID {}", secret.id())), "{error}");
+    }
+
+    #[test]
+    fn damaged_header_never_names_another_secret() {
+        for at in 0..HEADER {
+            let mut file = sealed(b"x");
+            file[at] ^= 1;
+            assert!(opened(&file, b"a").expect_err("refused").downcast::<OtherSecret>().is_err(), "changed at {at}");
         }
     }
 

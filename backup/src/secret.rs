@@ -1,15 +1,21 @@
 //! The secret that backups are encrypted with.
 
-use std::fmt;
 use std::str::FromStr;
+use std::{fmt, io};
 
-use ring::hmac;
+use ring::rand::SystemRandom;
+use ring::{digest, hmac};
 
 const PREFIX: &str = "pintle-backup-";
+pub(crate) const ID_BYTES: usize = 4;
 
 /// 256 random bits. Only [`Secret::expose`] shows them.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Secret([u8; 32]);
+pub struct Secret {
+    key: [u8; 32],
+    /// Further secrets that open files, and never encrypt one.
+    fallbacks: Vec<[u8; 32]>,
+}
 
 #[derive(Debug, thiserror::Error)]
 #[error("this is no backup secret: one is {PREFIX} and 64 hexadecimal digits, as `pintle backup secret` prints it")]
@@ -19,18 +25,61 @@ pub struct InvalidSecret;
 impl Secret {
     /// Derives the secret from a private key. The key cannot be computed from it.
     pub fn derive(private_key: &[u8]) -> Self {
-        Self(mac(private_key, &[b"pintle backup secret"]))
+        Self::from_key(mac(private_key, &[b"pintle backup secret"]))
+    }
+
+    /// Internal. Generates a secret that depends on no other key.
+    #[doc(hidden)]
+    pub fn random() -> io::Result<Self> {
+        let random = ring::rand::generate(&SystemRandom::new());
+        Ok(Self::from_key(random.map_err(|_| io::Error::other("the system gives no random numbers"))?.expose()))
+    }
+
+    fn from_key(key: [u8; 32]) -> Self {
+        Self { key, fallbacks: Vec::new() }
+    }
+
+    /// Internal. Makes this secret open all files that `other` opens.
+    #[doc(hidden)]
+    pub fn add_fallback(&mut self, other: &Self) {
+        for Self { key, .. } in other.candidates() {
+            if key != self.key && !self.fallbacks.contains(&key) {
+                self.fallbacks.push(key);
+            }
+        }
+    }
+
+    /// Internal. This secret, and then each of its fallbacks.
+    #[doc(hidden)]
+    pub fn candidates(&self) -> impl Iterator<Item = Self> {
+        std::iter::once(&self.key).chain(&self.fallbacks).copied().map(Self::from_key)
+    }
+
+    /// Internal. Names the secret without revealing it: how `sha256sum` of its saved file begins.
+    #[doc(hidden)]
+    pub fn id(&self) -> String {
+        hex::encode(self.id_bytes())
+    }
+
+    pub(crate) fn id_bytes(&self) -> [u8; ID_BYTES] {
+        short_hash(format!("{}\n", self.expose()).as_bytes())
     }
 
     /// Returns the secret as text, for an operator to store.
     pub fn expose(&self) -> String {
-        format!("{PREFIX}{}", hex::encode(self.0))
+        format!("{PREFIX}{}", hex::encode(self.key))
     }
 
     /// A key for one purpose and one file.
     pub(crate) fn subkey(&self, purpose: &[u8], salt: &[u8]) -> [u8; 32] {
-        mac(&self.0, &[purpose, salt])
+        mac(&self.key, &[purpose, salt])
     }
+}
+
+pub(crate) fn short_hash(bytes: &[u8]) -> [u8; ID_BYTES] {
+    let mut hash = [0; ID_BYTES];
+    hash.copy_from_slice(&digest::digest(&digest::SHA256, bytes).as_ref()[..ID_BYTES]);
+    hash
 }
 
 fn mac(key: &[u8], parts: &[&[u8]]) -> [u8; 32] {
@@ -48,7 +97,7 @@ impl FromStr for Secret {
         let digits = text.trim().strip_prefix(PREFIX).ok_or(InvalidSecret)?;
         let mut bytes = [0; 32];
         hex::decode_to_slice(digits, &mut bytes).map_err(|_| InvalidSecret)?;
-        Ok(Self(bytes))
+        Ok(Self::from_key(bytes))
     }
 }
 

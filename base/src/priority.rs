@@ -25,6 +25,19 @@ pub fn set_niceness(niceness: i32) {
     }
 }
 
+/// Internal. Raises the niceness of every thread of this process to at least `least`.
+#[doc(hidden)]
+#[allow(unsafe_code)]
+pub fn lower_all_threads(least: i32) {
+    for thread in std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten() {
+        let Ok(id) = thread.file_name().to_string_lossy().parse::<libc::id_t>() else { continue };
+        if niceness(&thread.path()).is_some_and(|niceness| niceness < least) {
+            // SAFETY: a plain system call without pointers. It fails only if the thread has ended.
+            unsafe { libc::setpriority(libc::PRIO_PROCESS as _, id, least) };
+        }
+    }
+}
+
 /// The niceness of a thread, by its directory in `/proc`; `None` if it has ended.
 pub fn niceness(thread: &Path) -> Option<i32> {
     let status = std::fs::read_to_string(thread.join("stat")).ok()?;

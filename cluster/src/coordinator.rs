@@ -81,6 +81,7 @@ impl Coordinator {
             upgrade: None,
             restorable: None,
             verified,
+            rotation: view.rotation.as_ref().filter(|it| !it.is_finished).map(|it| it.kind),
         })
     }
 
@@ -145,7 +146,7 @@ impl Coordinator {
             key_conflicts: parts.shared.key_conflicts(),
             ca_expires: pki::end(&parts.identity.authority().certificate)
                 .and_then(|end| Timestamp::from_second(end).ok()),
-            unfinished_rotation: view.rotation.as_ref().filter(|it| !it.is_finished).map(|it| it.kind),
+            unfinished_rotation: view.rotation.as_ref().filter(|it| !it.is_finished).and_then(|it| it.kind.key_kind()),
             // Without an id, no server has had a quorum yet to store the format.
             is_upgrade_unconfirmed: view.cluster_id != 0 && view.format < FORMAT,
             skewed_nodes: self.skewed_nodes(),

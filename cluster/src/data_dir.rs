@@ -21,7 +21,7 @@ use sha2::{Digest, Sha256};
 use crate::member::Damaged;
 
 /// The newest cluster format that this version knows; [`crate::upgrade`] lists them.
-pub const FORMAT: u32 = 2;
+pub const FORMAT: u32 = 3;
 
 const STAMP: &str = "server.json";
 const JOURNAL: &str = "restore-incomplete";

@@ -14,6 +14,7 @@
 //! This module does no I/O. Invariant: no key or secret is stored here in plain text.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::net::IpAddr;
 
 use jiff::Timestamp;
@@ -38,6 +39,9 @@ pub const RENEW_UNTIL: &str = "renew-until";
 pub(crate) const ROTATION: &str = "rotation";
 pub(crate) const FORMAT_KEY: &str = "format";
 pub(crate) const PROBE: &str = "probe";
+
+/// How the names and fingerprints of the keyring's encryption keys begin.
+const KEYRING_KEY: &str = "rotated-";
 
 /// The point at which a restore began a history, as in a PostgreSQL timeline's history file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,22 +76,57 @@ pub enum Phase {
     Retire,
 }
 
+/// What a rotation replaces. Extends the released [`KeyKind`], with the same names on the wire.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RotationKind {
+    Ca,
+    ServiceAccountKey,
+    EncryptionKey,
+    BackupSecret,
+}
+
+impl RotationKind {
+    /// `None` for the backup secret.
+    pub fn key_kind(self) -> Option<KeyKind> {
+        match self {
+            Self::Ca => Some(KeyKind::Ca),
+            Self::ServiceAccountKey => Some(KeyKind::ServiceAccountKey),
+            Self::EncryptionKey => Some(KeyKind::EncryptionKey),
+            Self::BackupSecret => None,
+        }
+    }
+}
+
+impl fmt::Display for RotationKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.key_kind() {
+            Some(kind) => kind.fmt(f),
+            None => f.write_str("backup-secret"),
+        }
+    }
+}
+
 /// The running or last rotation, as the store has it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Rotation {
-    pub kind: KeyKind,
+    pub kind: RotationKind,
     /// The id of the new key, which also identifies this rotation.
     pub id: String,
     pub phase: Phase,
     /// The keyring's serial once the phase is applied.
     pub serial: u64,
-    /// The new key, encrypted under the CA key. Empty after the first phase.
+    /// The new key, encrypted for the servers. Empty after the first phase.
     pub sealed: String,
     pub is_finished: bool,
 }
 
 impl Rotation {
+    pub fn drops_encryption_keys(&self) -> bool {
+        self.kind == RotationKind::EncryptionKey && self.phase == Phase::Retire
+    }
+
     pub fn in_phase(&self, phase: Phase) -> Self {
         Self { phase, serial: self.serial + 1, sealed: String::new(), ..self.clone() }
     }
@@ -101,6 +140,11 @@ pub struct KeyState {
     pub serial: u64,
     /// Why the next phase fails here.
     pub error: Option<String>,
+    /// The public key to which a new backup secret is encrypted. Its private key is only in the process's memory.
+    pub recipient: String,
+    /// The serial of a phase for which it lacks the new backup secret, as after a restart.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub missed: Option<u64>,
 }
 
 /// The status that a server publishes about itself.
@@ -128,6 +172,11 @@ pub struct ServerRecord {
     /// Its addresses, and Raft's history id. A snapshot has neither, and a restore needs both.
     pub member: Option<MemberConfig>,
     pub history: u64,
+}
+
+/// Whether a server encrypts the Secrets that it writes, by the fingerprints of its encryption keys.
+pub fn encrypts_secrets(fingerprints: &[String]) -> bool {
+    fingerprints.first().is_some_and(|key| key != NO_KEY)
 }
 
 /// A decoded snapshot of all shared keys.
@@ -222,15 +271,22 @@ impl View {
                 ));
             }
         }
-        let is_witness = settings.me.witness;
-        let encrypts = |record: &ServerRecord| record.encryption_keys.first().is_some_and(|key| key != NO_KEY);
-        let (other, _) = self.records(status).find(|(other, record)| other != name && encrypts(record))?;
-        (!is_witness && encryption_keys == [NO_KEY]).then(|| {
-            format!(
-                "server {name} has no encryption keys and would store Secrets in plain text, while {other} encrypts \
-                 them; give it the same encryption-provider-config"
-            )
-        })
+
+        // Differences between the operator's own files only raise an alert, since they are edited one at a time.
+        let has_configured_keys = encryption_keys.iter().any(|key| key != NO_KEY && !key.starts_with(KEYRING_KEY));
+        if settings.me.witness || has_configured_keys {
+            return None;
+        }
+        let mut writers =
+            self.records(status).filter_map(|(other, record)| Some((other, record.encryption_keys.first()?)));
+        let (other, key) =
+            writers.find(|(other, key)| other != name && *key != NO_KEY && !encryption_keys.contains(key))?;
+        let remedy = if key.starts_with(KEYRING_KEY) {
+            "copy keyring.json from that server's pki-dir"
+        } else {
+            "give it the same encryption-provider-config"
+        };
+        Some(format!("server {name} has no encryption keys for the Secrets that {other} writes; {remedy}"))
     }
 
     /// Keys that one server writes with, and that another cannot read. The steps of a rotation cause none.
@@ -305,7 +361,11 @@ mod tests {
         let (mut view, status) = cluster(&[&[NO_KEY], &["1"]]);
         let refusal =
             |view: &View, key: &str| view.disagreement(&settings, &[key.to_owned()], &status).unwrap_or_default();
-        assert!(refusal(&view, NO_KEY).contains("in plain text, while b encrypts"));
+        assert!(refusal(&view, NO_KEY).contains("has no encryption keys for the Secrets that b writes"));
+        assert!(refusal(&view, "rotated-1").contains("the same encryption-provider-config"));
+        let (rotated, _) = cluster(&[&[], &["rotated-2"]]);
+        assert!(refusal(&rotated, "rotated-1").contains("keyring.json"));
+        assert_eq!(refusal(&rotated, "rotated-2"), "");
         assert_eq!(refusal(&view, "2"), "", "different keys raise an alert");
         view.settings.insert("service-cidr".to_owned(), "10.43.0.0/16".to_owned());
         assert!(refusal(&view, "1").starts_with("server a has service-cidr 10.96.0.0/16, and the cluster has 10.43"));

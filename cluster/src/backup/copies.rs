@@ -12,7 +12,7 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use futures::future::join_all;
 use pintle_backup::name::BackupName;
-use pintle_backup::{Secret, Target};
+use pintle_backup::{OtherSecret, Secret, Target};
 use pintle_common::admin_api::BackupEntry;
 
 use super::catalogue::Catalogue;
@@ -67,6 +67,8 @@ pub enum DamageKind {
     Corrupt,
     /// Another secret, or a corrupt header.
     WrongSecret,
+    /// Its header names another secret.
+    OtherSecret,
     /// Deleted since it was listed, which is how files expire.
     Missing,
     /// The location does not respond, or refuses. Nothing is known about the file.
@@ -89,6 +91,7 @@ impl DamageKind {
     pub(crate) fn of_content(error: &io::Error) -> Self {
         match error.kind() {
             _ if error.raw_os_error().is_some() => Self::of(error),
+            _ if error.get_ref().is_some_and(|cause| cause.is::<OtherSecret>()) => Self::OtherSecret,
             ErrorKind::PermissionDenied => Self::WrongSecret,
             _ => Self::Corrupt,
         }
@@ -96,7 +99,12 @@ impl DamageKind {
 
     /// Whether the copy is known to be bad.
     pub fn is_proven(self) -> bool {
-        matches!(self, Self::Corrupt | Self::WrongSecret)
+        self == Self::Corrupt || self.is_locked()
+    }
+
+    /// Whether the secret does not fit.
+    pub fn is_locked(self) -> bool {
+        matches!(self, Self::WrongSecret | Self::OtherSecret)
     }
 }
 

@@ -91,8 +91,9 @@ impl Backups {
         let owner = self.owner.clone();
         let collected = blocking(move || owner.bundle()).await;
         let view = shared::read(&self.store).await?;
-        // Without automatic backups, a manual one has the keys. It cannot have later revocations.
-        if !self.settings.is_scheduled() && view.policy.revoked.is_empty() {
+        // Without automatic backups, a manual one has the keys. It cannot have later revocations or secrets.
+        let has_new_secret = matches!(&collected, Ok(Some(bundle)) if bundle.keys.has_rotated_backup_secret());
+        if !self.settings.is_scheduled() && !has_new_secret && view.policy.revoked.is_empty() {
             return Ok(());
         }
 

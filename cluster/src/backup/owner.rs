@@ -49,10 +49,10 @@ impl Owner {
 
     /// The keys and settings that a restore needs beside the data.
     pub(super) fn bundle(&self) -> Result<Option<Bundle>> {
-        match self {
-            Self::Server { bundle, .. } => bundle().map(Some),
-            Self::Store { .. } => Ok(None),
-        }
+        let Self::Server { bundle: collect, .. } = self else { return Ok(None) };
+        let mut bundle = collect()?;
+        bundle.keys.forget_next_backup_secret();
+        Ok(Some(bundle))
     }
 
     /// The change to record for an event, without its time. Leases are not recorded, so a key that is written with one

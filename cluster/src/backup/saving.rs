@@ -113,13 +113,17 @@ impl Backups {
 
         let backups = Arc::clone(self);
         self.group.spawn_until_stopped("backup-after-rotation", async move {
-            drop(backups.writing.lock().await);
+            backups.wait_for_running_backup().await;
             backups.is_rotation_backup_queued.store(false, Ordering::Relaxed);
             if let Err(error) = backups.save_and_upload(Kind::Rotation).await {
                 tracing::warn!(error = format!("{error:#}"), "no backup was taken after the key rotation");
             }
         });
         Ok(())
+    }
+
+    pub(crate) async fn wait_for_running_backup(&self) {
+        drop(self.writing.lock().await);
     }
 
     /// Takes a scheduled backup now. Returns its revision.
@@ -257,7 +261,12 @@ struct Writer<'a> {
 impl Writer<'_> {
     async fn begin(&self, origin: Origin, taken: Timestamp, stop: CancellationToken) -> Result<Draft> {
         let owner = self.owner.clone();
-        let (secret, bundle) = blocking(move || Ok((owner.secret()?, owner.bundle()?))).await?;
+        let bundle = blocking(move || owner.bundle()).await?;
+        // From the same read, or a rotation in between could put the new secret into a file under the old one.
+        let secret = match &bundle {
+            Some(bundle) => bundle.keys.backup_secret()?,
+            None => self.owner.secret()?,
+        };
         let manifest = Manifest {
             version: self.settings.version.to_owned(),
             server: self.owner.name().to_owned(),

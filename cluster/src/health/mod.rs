@@ -56,6 +56,9 @@ pub struct CheckedStatus {
     /// When each server last restored the backups as a test, by its name.
     #[serde(default)]
     pub verified: std::collections::BTreeMap<String, jiff::Timestamp>,
+    /// The unfinished rotation, also if it is of a kind that [`ClusterStatus`] cannot name.
+    #[serde(default)]
+    pub rotation: Option<crate::view::RotationKind>,
 }
 
 /// Observes this server's Raft. Cheap to clone.

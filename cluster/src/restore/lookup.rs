@@ -144,6 +144,14 @@ impl<'a> Recovery<'a> {
                 return Err(self.explain(&refusal, moment));
             }
             // The later changes may well exist, so their loss is not accepted.
+            let is_later =
+                |damage: &&Damage| damage.kind == DamageKind::OtherSecret && damage.name.time() >= found.base.name.time;
+            if let Some(damage) = self.copies.damage().iter().filter(is_later).max_by_key(|damage| damage.name.time()) {
+                let time = found.point.time;
+                return Err(anyhow!(
+                    "{damage}; pass that secret with --secret-file, or accept an earlier state and its keys with `--to {time}`"
+                ));
+            }
             let mut unavailable = self.copies.damage().iter().filter(|it| it.kind == DamageKind::Unavailable);
             if let Some(damage) = unavailable.find(|damage| self.copies.holders(&damage.name).is_empty()) {
                 let time = found.point.time;

@@ -228,6 +228,20 @@ pub(super) async fn histories(copies: &mut Copies, cluster: u32, secret: &Secret
     records.filter_map(|(id, record)| Some(History { id, branch: record?.branch })).collect()
 }
 
+/// Adds the secrets in each cluster's newest key record that `secret` opens. Later reads report damaged files.
+pub(super) async fn learn_former_secrets(copies: &Copies, secret: &mut Secret) {
+    for cluster in copies.clusters() {
+        for name in key_names(copies, cluster).into_iter().rev() {
+            let (payload, _) = copies.read(&FileName::Keys(name), secret).await;
+            let record = payload.and_then(|payload| serde_json::from_slice::<KeyRecord>(&payload).ok());
+            if let Some(recorded) = record.and_then(|record| record.bundle.keys.backup_secret().ok()) {
+                secret.add_fallback(&recorded);
+                break;
+            }
+        }
+    }
+}
+
 /// Oldest first.
 fn key_names(copies: &Copies, cluster: u32) -> Vec<KeysName> {
     let mut names = Vec::new();

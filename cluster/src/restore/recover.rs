@@ -218,35 +218,47 @@ impl Recovery<'_> {
         false
     }
 
-    /// Whether the secret opens the cluster's files. A few are tried, since a corrupt header looks like another secret.
-    /// `None` if none can be read.
-    pub async fn has_right_secret(&self) -> Option<bool> {
+    /// Lets the secret open the files from before its rotations. To be called once the copies are listed.
+    pub async fn learn_former_secrets(&mut self) {
+        newest_keys::learn_former_secrets(&self.copies, &mut self.secret).await;
+    }
+
+    /// Shows that the secret is not one of this cluster. `None` if it opens a file, or if none can be read.
+    ///
+    /// A few files are tried, since a corrupt header may look like another secret, and the newest backup, since the
+    /// secret may have been rotated.
+    pub async fn secret_mismatch(&self) -> Option<Damage> {
         const ATTEMPTS: usize = 3;
-        let mut outcome = None;
-        for name in self.copies.names(self.cluster).into_iter().take(ATTEMPTS) {
+        let names = self.copies.names(self.cluster);
+        let (oldest, others) = names.split_at(names.len().min(ATTEMPTS));
+
+        let mut mismatch = None;
+        for name in oldest.iter().chain(others.last()) {
             let failures = match name {
                 FileName::Backup(_) => self.check_backup(name).await.ok()?,
                 _ => self.check_file(name).await,
             };
             if failures.len() < self.copies.holders(name).len() {
-                return Some(true);
+                return None;
             }
-            if failures.iter().any(|damage| damage.kind == DamageKind::WrongSecret) {
-                outcome = Some(false);
-            }
+            mismatch = failures.into_iter().find(|damage| damage.kind.is_locked()).or(mismatch);
         }
-        outcome
+        mismatch
     }
 }
 
 /// What `pintle backup list` shows. With the `secret`, it includes the parents of the histories.
-pub async fn listing(mut copies: Copies, errors: Vec<String>, secret: Option<Secret>) -> Listing {
+pub async fn listing(mut copies: Copies, errors: Vec<String>, mut secret: Option<Secret>) -> Listing {
+    if let Some(secret) = &mut secret {
+        newest_keys::learn_former_secrets(&copies, secret).await;
+    }
+
     let mut listing = Listing { files: BackupList { backups: copies.backups(), errors }, ..Listing::default() };
     for cluster in copies.clusters() {
         let intervals = copies.catalogue(cluster).intervals();
         if let Some(secret) = &secret {
             let histories = newest_keys::histories(&mut copies, cluster, secret).await;
-            let is_locked = |it: &Damage| it.kind == DamageKind::WrongSecret && it.name.origin().cluster == cluster;
+            let is_locked = |it: &Damage| it.kind.is_locked() && it.name.origin().cluster == cluster;
             if histories.is_empty() && copies.damage().iter().any(is_locked) {
                 listing.locked.extend(intervals.iter().map(|interval| interval.history));
             }

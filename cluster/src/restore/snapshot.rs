@@ -14,6 +14,7 @@ use pintle_store::snapshot::{self, RestoreOptions, Restored};
 use serde_json::Value;
 
 use crate::backup::SYSTEM_NAMESPACE;
+use crate::rotation::old_keys;
 use crate::shared;
 use crate::view::{Branch, ROTATION, Rotation, SERVERS, ServerRecord, View};
 
@@ -44,7 +45,8 @@ pub struct Contents {
     pub api_endpoints: BTreeSet<SocketAddr>,
     /// `None` if it is encrypted.
     pub ca_certificate: Option<String>,
-    pub encrypted_objects: usize,
+    /// By store key, the name of the encryption key, if a keyring may have it.
+    pub encrypted_objects: BTreeMap<Bytes, Option<String>>,
     /// The keys of the Secrets of join tokens.
     pub join_tokens: BTreeSet<Bytes>,
 }
@@ -58,7 +60,7 @@ struct Scan {
     shared: BTreeMap<String, Bytes>,
     history: u64,
     api_endpoints: BTreeSet<SocketAddr>,
-    encrypted: BTreeSet<Bytes>,
+    encrypted: BTreeMap<Bytes, Option<String>>,
     join_tokens: BTreeSet<Bytes>,
 }
 
@@ -86,9 +88,9 @@ pub fn inspect(file: &Path) -> Result<Contents> {
 
 impl Scan {
     fn visit(&mut self, key: &[u8], value: Option<Bytes>) {
-        if value.as_ref().is_some_and(|value| value.starts_with(ENCRYPTED)) {
+        if let Some(value) = value.as_ref().filter(|value| value.starts_with(ENCRYPTED)) {
             // A copy, since the key may share its buffer with the value.
-            self.encrypted.insert(Bytes::copy_from_slice(key));
+            self.encrypted.insert(Bytes::copy_from_slice(key), old_keys::key_name(value).map(str::to_owned));
         } else {
             self.encrypted.remove(key);
         }
@@ -140,7 +142,7 @@ impl Scan {
             servers: view.servers,
             api_endpoints: self.api_endpoints,
             ca_certificate: config_map.and_then(|it| it["data"]["ca.crt"].as_str().map(str::to_owned)),
-            encrypted_objects: self.encrypted.len(),
+            encrypted_objects: self.encrypted,
             join_tokens: self.join_tokens,
         }
     }
@@ -216,7 +218,7 @@ mod tests {
         let sealed = Some("k8s:enc:aesgcm:v1:one:...");
         let contents =
             scan(&[("a", sealed), ("a", None), ("b", sealed), ("b", Some("{}")), ("c", sealed), ("c", sealed)]);
-        assert_eq!(contents.encrypted_objects, 1);
+        assert_eq!(contents.encrypted_objects.len(), 1);
     }
 
     #[test]

@@ -10,14 +10,14 @@ use anyhow::{Context, Result};
 use pintle_base::clock;
 use pintle_base::task::Group;
 use pintle_common::kubeconfig_file::{self, ADMIN_KUBECONFIG};
-use pintle_common::pki::rotation::KeyKind;
 use pintle_common::pki::{self, Authority};
 
+use super::backup_secret::{Missed, Recipient};
 use super::keys::apply;
-use super::plan;
+use super::{old_keys, plan};
 use crate::blocking::blocking;
 use crate::parts::Parts;
-use crate::view::{KeyState, Rotation};
+use crate::view::{KeyState, Rotation, RotationKind};
 
 const RETRY: Duration = Duration::from_secs(2);
 
@@ -29,7 +29,10 @@ pub fn start(parts: &Parts, users: Option<KeyUsers>, group: &Group) {
     let (parts, mut views) = (parts.clone(), parts.shared.views());
     let (view, loaded) = (parts.shared.view(), parts.identity.authority().keyring.serial);
     let serial = plan::acknowledged_at_start(&view, parts.settings.me.id, loaded);
-    parts.shared.describe(|record| record.keys = KeyState { serial, error: None });
+    let mut recipient = Recipient::default();
+    let state = KeyState { serial, recipient: recipient.public_key(), ..KeyState::default() };
+    parts.shared.describe(|record| record.keys = state);
+
     group.spawn_until_stopped("key-rotation", async move {
         let mut acknowledged = serial;
         loop {
@@ -40,9 +43,12 @@ pub fn start(parts: &Parts, users: Option<KeyUsers>, group: &Group) {
                     Err(_) => return,
                 }
             };
-            let followed = follow(&parts, users.as_ref(), &rotation).await;
+            let followed = follow(&parts, users.as_ref(), &rotation, &mut recipient).await;
+            let missed = followed.as_ref().is_err_and(|error| error.is::<Missed>()).then_some(rotation.serial);
             let error = followed.map(|serial| acknowledged = serial).err().map(|error| format!("{error:#}"));
-            parts.shared.describe(|record| record.keys = KeyState { serial: acknowledged, error: error.clone() });
+            let state =
+                KeyState { serial: acknowledged, error: error.clone(), recipient: recipient.public_key(), missed };
+            parts.shared.describe(|record| record.keys = state);
             match error {
                 None => {
                     tracing::info!(key = %rotation.kind, phase = ?rotation.phase, "applied a phase of a key rotation")
@@ -57,16 +63,28 @@ pub fn start(parts: &Parts, users: Option<KeyUsers>, group: &Group) {
 }
 
 /// Returns the serial to acknowledge.
-async fn follow(parts: &Parts, users: Option<&KeyUsers>, rotation: &Rotation) -> Result<u64> {
+async fn follow(
+    parts: &Parts,
+    users: Option<&KeyUsers>,
+    rotation: &Rotation,
+    recipient: &mut Recipient,
+) -> Result<u64> {
+    if rotation.drops_encryption_keys() {
+        old_keys::check_all(&parts.store, &parts.identity.authority().keyring.encryption).await?;
+    }
+
+    let received = recipient.receive(rotation);
     let (settings, phase) = (Arc::clone(&parts.settings), rotation.clone());
     let replaceable = parts.encryption.replaceable_keys().unwrap_or_default();
-    let update = move || Authority::update(&settings.pki_dir, phase.serial, |keys| apply(&phase, keys, replaceable));
+    let update = move || {
+        Authority::update(&settings.pki_dir, phase.serial, |keys| apply(&phase, keys, replaceable, received.as_ref()))
+    };
     let keys = blocking(update).await?;
     let serial = keys.keyring.serial;
     if keys != *parts.identity.authority() {
         activate(parts, users, keys)?;
     }
-    if rotation.kind == KeyKind::Ca {
+    if rotation.kind == RotationKind::Ca {
         let parts = parts.clone();
         if let Err(error) = blocking(move || renew_kubeconfig(&parts)).await {
             tracing::warn!(
@@ -74,6 +92,10 @@ async fn follow(parts: &Parts, users: Option<&KeyUsers>, rotation: &Rotation) ->
                 "{ADMIN_KUBECONFIG} is not renewed; run `pintle renew --for 0`"
             );
         }
+    }
+    // A backup that has begun under the old secret must not see what is written after the rotation.
+    if rotation.kind == RotationKind::BackupSecret {
+        parts.backups.wait_for_running_backup().await;
     }
     // The changes that follow may need the new key, and a restore needs it to read them.
     if !parts.settings.me.witness {
@@ -89,7 +111,14 @@ fn activate(parts: &Parts, users: Option<&KeyUsers>, keys: Authority) -> Result<
     }
     // First, since the API's TLS settings are rebuilt from it with the new certificate.
     parts.clients.set_verifier(keys.clients()?);
-    parts.identity.replace(keys)
+    let has_new_issuer = keys.key != parts.identity.authority().key;
+    parts.identity.replace(keys)?;
+
+    // Connections with the old certificate are closed when its CA is retired, which would lose forwarded writes.
+    if has_new_issuer {
+        parts.raft.reconnect_peers();
+    }
+    Ok(())
 }
 
 /// The file that `pintle init` writes beside the key directory. A revoked certificate stays as it is.

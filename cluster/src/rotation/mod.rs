@@ -3,45 +3,59 @@
 //!
 //! | key | Add | Use | Retire |
 //! |---|---|---|---|
-//! | CA | servers | servers, nodes | servers, nodes |
+//! | CA | servers, unsigned CSRs | servers, nodes | servers, nodes |
 //! | service account | servers | servers, nodes | servers, token Secrets |
-//! | encryption | servers | servers, stored objects | |
+//! | encryption | servers | servers, stored objects | servers, on request |
+//! | backup secret | servers | servers | |
 
+mod backup_secret;
 pub mod follower;
 pub mod keys;
 mod nodes;
 mod objects;
+pub(crate) mod old_keys;
 pub mod plan;
+mod requests;
 #[cfg(test)]
 mod simulation;
 
 use pintle_api::status::Status;
 use pintle_apiserver::types::PeerCerts;
-use pintle_common::admin_api::{Credentials, RotationRequest, RotationState};
-use pintle_common::pki::rotation::KeyKind;
+use pintle_common::admin_api::{Credentials, RotationState, RotationStep};
 use pintle_common::pki::{self, Leaf};
 
-use self::plan::{Conclusion, Selection, Step, Work};
+use self::plan::{Conclusion, Request, Selection, Step, Work};
 use crate::coordinator::Coordinator;
 use crate::errors::{conflict, internal, no_quorum};
-use crate::view::{Rotation, View};
+use crate::view::{Rotation, RotationKind, View};
 use crate::{limits, upgrade};
 
 impl Coordinator {
-    pub async fn rotate(&self, mut request: RotationRequest) -> Result<RotationState, Status> {
+    pub async fn rotate(&self, mut request: Request) -> Result<RotationState, Status> {
         let view = self.parts.shared.current().await.map_err(no_quorum)?;
+        if request.kind == RotationKind::BackupSecret {
+            upgrade::plan::require_format(&view, upgrade::plan::FORMAT_3, "a new backup secret")?;
+        }
+        if request.drop_old {
+            upgrade::plan::require_format(&view, upgrade::plan::FORMAT_3, "dropping encryption keys")?;
+        }
+
         match plan::select(&view, &mut request)? {
             Selection::Finished(state) => Ok(state),
             Selection::Begin => self.begin_rotation(&view, &request).await,
             Selection::Advance(rotation) => {
-                let state = self.advance(&view, rotation, &request).await?;
-                Ok(RotationState { id: rotation.id.clone(), ..state })
+                let mut state = self.advance(&view, rotation, &request).await?;
+                // A rotation that begins again has a new id.
+                if state.id.is_empty() {
+                    state.id.clone_from(&rotation.id);
+                }
+                Ok(state)
             }
         }
     }
 
     /// Refuses a rotation that could not finish.
-    async fn begin_rotation(&self, view: &View, request: &RotationRequest) -> Result<RotationState, Status> {
+    async fn begin_rotation(&self, view: &View, request: &Request) -> Result<RotationState, Status> {
         upgrade::plan::require_confirmed(view, "a key rotation")?;
         let probe = move || async move {
             let status = self.status_within(limits::ROTATION_PROBE_TIMEOUT).await;
@@ -51,42 +65,54 @@ impl Coordinator {
         let servers = probe_servers(probe).await;
         plan::check_servers(&servers.down, &servers.key_conflicts)?;
         match request.kind {
-            KeyKind::EncryptionKey if self.parts.encryption.replaceable_keys().is_none() => {
+            RotationKind::EncryptionKey if self.parts.encryption.replaceable_keys().is_none() => {
                 let text = "encryption-provider-config leaves Secrets to a KMS plugin or in plain text; rotate the key in \
                             the KMS, or put a provider with a key first";
+                if request.all {
+                    let notes = vec![format!("the encryption key is not rotated: {text}")];
+                    return Ok(RotationState { notes, ..RotationState::new(RotationStep::Finished, 0) });
+                }
                 return Err(conflict(text.to_owned()));
             }
-            KeyKind::Ca | KeyKind::ServiceAccountKey if !request.force => self.refuse_absent_nodes().await?,
+            RotationKind::Ca | RotationKind::ServiceAccountKey if !request.force => self.refuse_absent_nodes().await?,
             _ => (),
         }
+        self.store_new_key(view, request).await
+    }
+
+    async fn store_new_key(&self, view: &View, request: &Request) -> Result<RotationState, Status> {
         let keys = self.parts.identity.authority();
-        let serial = plan::first_serial(view, keys.keyring.serial);
-        let rotation = keys::begin(request.kind, serial, &keys).map_err(|error| conflict(format!("{error:#}")))?;
+        let members = self.parts.raft.description().members;
+        let rotation =
+            keys::begin(request.kind, view, &members, &keys).map_err(|error| conflict(format!("{error:#}")))?;
         tracing::info!(key = %request.kind, "starting a key rotation");
         self.store_rotation(view, &rotation).await
     }
 
-    async fn advance(
-        &self,
-        view: &View,
-        rotation: &Rotation,
-        request: &RotationRequest,
-    ) -> Result<RotationState, Status> {
+    async fn advance(&self, view: &View, rotation: &Rotation, request: &Request) -> Result<RotationState, Status> {
         let work = match plan::advance(view, &self.parts.raft.description().members, rotation) {
             Step::Wait(state) => return Ok(state),
             Step::Store(next) => return self.store_rotation(view, &next).await,
+            Step::Restart => return self.store_new_key(view, request).await,
             Step::Work(work) => work,
         };
 
         let state = match work {
-            Work::Reencrypt => self.reencrypt(&request.cursor).await?,
+            Work::Reencrypt => self.reencrypt(&request.cursor, request.drop_old).await?,
+            Work::DeleteRequests => self.delete_requests(request.all).await?,
             Work::ReplaceTokens => self.replace_secret_tokens().await?,
             Work::RenewNodes => self.renew_nodes(rotation, request.force).await?,
         };
 
-        match plan::conclude(rotation, state, request.may_retire) {
+        let notes = state.notes.clone();
+        match plan::conclude(rotation, state, request) {
             Conclusion::Respond(state) => Ok(state),
-            Conclusion::Store(next) => self.store_rotation(view, &next).await,
+            Conclusion::Store(next) => {
+                if next.drops_encryption_keys() {
+                    old_keys::compact(&self.parts.store).await.map_err(no_quorum)?;
+                }
+                Ok(RotationState { notes, ..self.store_rotation(view, &next).await? })
+            }
             Conclusion::Finish(finished, state) => self.store_rotation(view, &finished).await.map(|_| state),
         }
     }

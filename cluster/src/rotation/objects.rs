@@ -17,20 +17,20 @@ use pintle_proto::mvccpb::KeyValue;
 use serde_json::{Value, json};
 
 use super::keys;
+use super::old_keys::{self, PAGE_KEYS};
 use crate::coordinator::Coordinator;
-use crate::errors::{internal, no_quorum};
+use crate::errors::{conflict, internal, no_quorum};
 use crate::shared;
 
 const OBJECTS: Bytes = Bytes::from_static(b"/registry/");
 const OBJECTS_END: Bytes = Bytes::from_static(b"/registry0");
-const PAGE_KEYS: i64 = 100;
 const PARALLEL_WRITES: usize = 16;
 /// The work of one request, between two reports of progress.
 const SLICE: Duration = Duration::from_secs(1);
 
 impl Coordinator {
     /// Re-encrypts objects from `cursor`, a key in hex. The response's cursor is empty at the end.
-    pub(super) async fn reencrypt(&self, cursor: &str) -> Result<RotationState, Status> {
+    pub(super) async fn reencrypt(&self, cursor: &str, drops_old: bool) -> Result<RotationState, Status> {
         let cursor = hex::decode(cursor).map_err(|_| Status::bad_request("the cursor is not hexadecimal"))?;
         let (store, began) = (&self.parts.store, clock::now());
         let (mut state, mut next) =
@@ -39,7 +39,8 @@ impl Coordinator {
             let request = RangeRequest { key, range_end: OBJECTS_END, limit: PAGE_KEYS, ..RangeRequest::default() };
             let page = store.page(request).await.map_err(no_quorum)?;
             next = page.kvs.last().filter(|_| page.more).map(|last| [&last.key[..], b"\0"].concat().into());
-            let rewrites = stream::iter(page.kvs).map(|pair| self.rewrite(pair)).buffer_unordered(PARALLEL_WRITES);
+            let rewrites =
+                stream::iter(page.kvs).map(|pair| self.rewrite(pair, drops_old)).buffer_unordered(PARALLEL_WRITES);
             state.notes.extend(rewrites.try_collect::<Vec<_>>().await?.into_iter().flatten());
         }
         let count = async |range_end: Bytes| {
@@ -56,7 +57,7 @@ impl Coordinator {
     }
 
     /// Re-encrypts one value, and returns a note if it cannot be decrypted. A concurrent write uses the new key anyway.
-    async fn rewrite(&self, pair: KeyValue) -> Result<Option<String>, Status> {
+    async fn rewrite(&self, pair: KeyValue, drops_old: bool) -> Result<Option<String>, Status> {
         match self.parts.encryption.reencrypt(&pair.key, &pair.value).await {
             Ok(Some(value)) => {
                 let put = PutRequest { key: pair.key, value, ignore_lease: true, ..PutRequest::default() };
@@ -65,6 +66,11 @@ impl Coordinator {
             }
             Ok(None) => Ok(None),
             Err(_) => {
+                if drops_old
+                    && let Err(error) = old_keys::check(&pair, &self.parts.identity.authority().keyring.encryption)
+                {
+                    return Err(conflict(format!("{error}, or keep the old keys with `pintle rotate encryption-key`")));
+                }
                 Ok(Some(format!("{} cannot be decrypted, and is left as it is", String::from_utf8_lossy(&pair.key))))
             }
         }

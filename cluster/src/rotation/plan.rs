@@ -4,14 +4,50 @@
 //! when all nodes have renewed and the command allows it.
 
 use pintle_api::status::Status;
-use pintle_common::admin_api::{ClusterStatus, RotationRequest, RotationState, RotationStep};
+use pintle_common::admin_api::{ClusterStatus, RotationState, RotationStep};
 use pintle_common::output::summarize;
-use pintle_common::pki::rotation::KeyKind;
 use pintle_raft::Peer;
+use serde::{Deserialize, Serialize};
 
 use crate::errors::conflict;
 use crate::limits;
-use crate::view::{Phase, Rotation, View};
+use crate::view::{Phase, Rotation, RotationKind, View};
+
+/// Extends the released [`pintle_common::admin_api::RotationRequest`], which describes the other fields.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Request {
+    pub kind: RotationKind,
+    #[serde(default)]
+    pub id: String,
+    #[serde(default)]
+    pub cursor: String,
+    #[serde(default)]
+    pub force: bool,
+    #[serde(default)]
+    pub may_retire: bool,
+    /// Retire the old encryption keys, which otherwise stay.
+    #[serde(default)]
+    pub drop_old: bool,
+    /// Part of `pintle rotate all`: delete the join tokens, and skip a key that the cluster does not manage.
+    #[serde(default)]
+    pub all: bool,
+}
+
+impl Request {
+    /// The first request of a command.
+    pub fn new(kind: RotationKind) -> Self {
+        Self {
+            kind,
+            id: String::new(),
+            cursor: String::new(),
+            force: false,
+            may_retire: false,
+            drop_old: false,
+            all: false,
+        }
+    }
+}
 
 /// The rotation that a request refers to.
 pub enum Selection<'a> {
@@ -22,7 +58,7 @@ pub enum Selection<'a> {
 }
 
 /// Also drops what `request` says about another rotation than the running one.
-pub fn select<'a>(view: &'a View, request: &mut RotationRequest) -> Result<Selection<'a>, Status> {
+pub fn select<'a>(view: &'a View, request: &mut Request) -> Result<Selection<'a>, Status> {
     let rotation = match &view.rotation {
         Some(rotation) if !rotation.is_finished => rotation,
         Some(rotation) if rotation.id == request.id => {
@@ -88,6 +124,8 @@ pub enum Step {
     Store(Rotation),
     /// Does a part of this work, and passes the result to [`conclude`].
     Work(Work),
+    /// Begins again with another backup secret, because a server cannot get this one.
+    Restart,
 }
 
 /// The work that follows a phase.
@@ -95,18 +133,30 @@ pub enum Work {
     Reencrypt,
     ReplaceTokens,
     RenewNodes,
+    /// Deletes what the new CA would sign for a holder of old credentials.
+    DeleteRequests,
 }
 
 pub fn advance(view: &View, members: &[Peer], rotation: &Rotation) -> Step {
     let servers = servers_in_phase(view, members, rotation);
     if !servers.waiting.is_empty() {
-        return Step::Wait(servers);
+        // Each server publishes a new public key with its response, so a restart waits for all responses.
+        let has_responded = |member: &Peer| {
+            let Some(record) = view.servers.get(&member.id) else { return false };
+            record.keys.serial >= rotation.serial || record.keys.missed == Some(rotation.serial)
+        };
+        let is_stuck = rotation.kind == RotationKind::BackupSecret && members.iter().all(has_responded);
+        return if is_stuck { Step::Restart } else { Step::Wait(servers) };
     }
 
     match (rotation.kind, rotation.phase) {
+        (RotationKind::Ca, Phase::Add) => Step::Work(Work::DeleteRequests),
         (_, Phase::Add) => Step::Store(rotation.in_phase(Phase::Use)),
-        (KeyKind::EncryptionKey, _) => Step::Work(Work::Reencrypt),
-        (KeyKind::ServiceAccountKey, Phase::Retire) => Step::Work(Work::ReplaceTokens),
+        (RotationKind::BackupSecret, _) | (RotationKind::EncryptionKey, Phase::Retire) => {
+            Step::Store(Rotation { is_finished: true, ..rotation.clone() })
+        }
+        (RotationKind::EncryptionKey, _) => Step::Work(Work::Reencrypt),
+        (RotationKind::ServiceAccountKey, Phase::Retire) => Step::Work(Work::ReplaceTokens),
         _ => Step::Work(Work::RenewNodes),
     }
 }
@@ -120,15 +170,17 @@ pub enum Conclusion {
     Finish(Rotation, RotationState),
 }
 
-pub fn conclude(rotation: &Rotation, work: RotationState, may_retire: bool) -> Conclusion {
+pub fn conclude(rotation: &Rotation, work: RotationState, request: &Request) -> Conclusion {
     if !work.waiting.is_empty() || !work.cursor.is_empty() {
         return Conclusion::Respond(work);
     }
 
-    // Encryption keys are never retired.
-    if rotation.kind == KeyKind::EncryptionKey || rotation.phase == Phase::Retire {
+    let keeps_old_keys = rotation.kind == RotationKind::EncryptionKey && !request.drop_old;
+    if rotation.phase == Phase::Add {
+        Conclusion::Store(rotation.in_phase(Phase::Use))
+    } else if keeps_old_keys || rotation.phase == Phase::Retire {
         Conclusion::Finish(Rotation { is_finished: true, ..rotation.clone() }, work)
-    } else if may_retire {
+    } else if request.may_retire {
         Conclusion::Store(rotation.in_phase(Phase::Retire))
     } else {
         Conclusion::Respond(RotationState { is_ready_to_retire: true, ..work })
@@ -217,11 +269,12 @@ pub fn after_restore(restored: Option<&Rotation>, latest: &Rotation) -> Option<R
     }
 
     let is_finished = match latest.kind {
-        KeyKind::Ca => latest.phase == Phase::Retire,
+        RotationKind::Ca => latest.phase == Phase::Retire,
         // The restore itself encrypts every object with the newest key.
-        KeyKind::EncryptionKey => latest.is_finished,
+        RotationKind::EncryptionKey => latest.is_finished,
+        RotationKind::BackupSecret => latest.is_finished,
         // Its last step renews the token Secrets, and the restore has undone that.
-        KeyKind::ServiceAccountKey => false,
+        RotationKind::ServiceAccountKey => false,
     };
     Some(Rotation { is_finished, ..latest.clone() })
 }
@@ -232,7 +285,7 @@ pub fn phase_to_apply(view: &View, acknowledged: u64) -> Option<&Rotation> {
 }
 
 /// Turns the command's `request` into its next one. The permission to retire applies to one rotation only.
-pub fn follow_up(request: &mut RotationRequest, response: &RotationState) {
+pub fn follow_up(request: &mut Request, response: &RotationState) {
     request.may_retire &= request.id == response.id;
     request.id.clone_from(&response.id);
     request.cursor.clone_from(&response.cursor);
@@ -240,7 +293,20 @@ pub fn follow_up(request: &mut RotationRequest, response: &RotationState) {
 
 #[cfg(test)]
 mod tests {
-    use super::check_servers;
+    use pintle_common::admin_api::RotationRequest;
+    use pintle_common::pki::rotation::KeyKind;
+
+    use super::*;
+
+    #[test]
+    fn released_request_is_understood_and_drops_nothing() {
+        for kind in [KeyKind::Ca, KeyKind::ServiceAccountKey, KeyKind::EncryptionKey] {
+            let released = RotationRequest { kind, id: "1".into(), cursor: "2".into(), force: true, may_retire: true };
+            let request: Request = serde_json::from_value(serde_json::json!(released)).expect("decoded");
+            assert_eq!((request.kind.key_kind(), &*request.id, &*request.cursor), (Some(kind), "1", "2"));
+            assert!(request.force && request.may_retire && !request.drop_old && !request.all);
+        }
+    }
 
     /// The server may only be busy, and the quorum may depend on it.
     #[test]

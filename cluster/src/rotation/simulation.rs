@@ -3,13 +3,12 @@
 //! The store is a list of views, which each server applies at its own pace. A key is its id. A request has the same
 //! effect on whichever server coordinates it, so a change of leader shows only as a lost write or response.
 
-use pintle_common::admin_api::{RotationRequest, RotationState, RotationStep};
-use pintle_common::pki::rotation::KeyKind;
+use pintle_common::admin_api::{RotationState, RotationStep};
 use pintle_raft::Peer;
 
-use super::plan::{self, Conclusion, Node, Selection, Step, Work};
+use super::plan::{self, Conclusion, Node, Request, Selection, Step, Work};
 use crate::simulation::{for_each_seed, one_in, pick};
-use crate::view::{Phase, Rotation, View};
+use crate::view::{KeyState, Phase, Rotation, RotationKind, View};
 
 const FIRST_KEY: &str = "first";
 const OBJECTS: usize = 3;
@@ -52,7 +51,7 @@ struct Server {
 
 struct Process {
     active: Keyring,
-    acknowledged: u64,
+    state: KeyState,
     /// The phase that it is applying.
     applying: Option<Rotation>,
 }
@@ -65,7 +64,7 @@ struct Agent {
 
 /// One run of `pintle rotate`.
 struct Command {
-    request: RotationRequest,
+    request: Request,
     /// A write that its coordinator has decided on, and not made yet.
     write: Option<Write>,
 }
@@ -76,7 +75,7 @@ struct Write {
 }
 
 struct Cluster {
-    kind: KeyKind,
+    kind: RotationKind,
     history: Vec<View>,
     servers: Vec<Server>,
     agents: Vec<Agent>,
@@ -89,7 +88,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn new(kind: KeyKind) -> Self {
+    fn new(kind: RotationKind) -> Self {
         let files = Keyring { serial: 0, keys: vec![FIRST_KEY.to_owned()] };
         let server = |_| Server { files: files.clone(), backed_up: 0, applied: 0, process: None };
         let agent = |at| Agent { node: Node { name: format!("w{at}"), ..Node::default() }, key: FIRST_KEY.to_owned() };
@@ -144,18 +143,19 @@ impl Cluster {
         }
         let Some(process) = &mut server.process else {
             let acknowledged = plan::acknowledged_at_start(&self.history[newest], id, server.files.serial);
-            server.process = Some(Process { active: server.files.clone(), acknowledged, applying: None });
+            let state = KeyState { serial: acknowledged, recipient: pintle_base::rng::uuid(), ..KeyState::default() };
+            server.process = Some(Process { active: server.files.clone(), state, applying: None });
             server.applied = newest;
             return;
         };
 
         let view = &self.history[server.applied];
-        let recorded = view.servers.get(&id).map(|record| record.keys.serial);
+        let recorded = view.servers.get(&id).map(|record| &record.keys);
         match pick(3) {
             0 => server.applied += pick(newest - server.applied + 1),
-            1 if recorded != Some(process.acknowledged) => {
+            1 if recorded != Some(&process.state) => {
                 let mut view = self.history[newest].clone();
-                view.servers.entry(id).or_default().keys.serial = process.acknowledged;
+                view.servers.entry(id).or_default().keys = process.state.clone();
                 self.history.push(view);
                 server.applied = newest + 1;
             }
@@ -212,13 +212,8 @@ impl Cluster {
     }
 
     fn start_command(&mut self, at: usize) {
-        let request = RotationRequest {
-            kind: self.kind,
-            id: String::new(),
-            cursor: String::new(),
-            force: false,
-            may_retire: false,
-        };
+        let drop_old = self.kind == RotationKind::EncryptionKey && one_in(2);
+        let request = Request { drop_old, ..Request::new(self.kind) };
         self.commands[at] = Some(Command { request, write: None });
     }
 
@@ -230,25 +225,24 @@ impl Cluster {
         let members: Vec<Peer> = (0..self.servers.len() as u64).map(|id| Peer { id, ..Peer::default() }).collect();
 
         // The server changes only its own copy of the request.
-        let sent = &command.request;
-        let mut request = RotationRequest { id: sent.id.clone(), cursor: sent.cursor.clone(), ..*sent };
+        let mut request = command.request.clone();
+        let first_phase = Rotation {
+            kind: self.kind,
+            id: format!("{:016x}", pintle_base::rng::u64()),
+            phase: Phase::Add,
+            serial: plan::first_serial(&view, own_serial),
+            sealed: view.servers.values().map(|record| record.keys.recipient.as_str()).collect(),
+            is_finished: false,
+        };
         let next = match plan::select(&view, &mut request).expect("all commands rotate the same kind") {
             Selection::Finished(state) => return Some(state),
-            Selection::Begin => Rotation {
-                kind: self.kind,
-                id: format!("{:016x}", pintle_base::rng::u64()),
-                phase: Phase::Add,
-                serial: plan::first_serial(&view, own_serial),
-                sealed: String::new(),
-                is_finished: false,
-            },
+            Selection::Begin => first_phase,
             Selection::Advance(rotation) => {
                 let conclusion = match plan::advance(&view, &members, rotation) {
                     Step::Wait(state) => Conclusion::Respond(state),
                     Step::Store(next) => Conclusion::Store(next),
-                    Step::Work(work) => {
-                        plan::conclude(rotation, self.work(work, rotation, &request)?, request.may_retire)
-                    }
+                    Step::Restart => Conclusion::Store(first_phase),
+                    Step::Work(work) => plan::conclude(rotation, self.work(work, rotation, &request)?, &request),
                 };
                 match conclusion {
                     Conclusion::Respond(state) => return Some(RotationState { id: rotation.id.clone(), ..state }),
@@ -262,7 +256,7 @@ impl Cluster {
     }
 
     /// Returns `None` if the request fails.
-    fn work(&mut self, work: Work, rotation: &Rotation, request: &RotationRequest) -> Option<RotationState> {
+    fn work(&mut self, work: Work, rotation: &Rotation, request: &Request) -> Option<RotationState> {
         let mut state = RotationState::default();
         match work {
             Work::Reencrypt => {
@@ -272,6 +266,7 @@ impl Cluster {
                     state.cursor = (at + 1).to_string();
                 }
             }
+            Work::DeleteRequests => (),
             Work::ReplaceTokens => {
                 let key = self.signing_key()?;
                 self.objects.fill(key);
@@ -299,7 +294,7 @@ impl Cluster {
         if rotation.phase == Phase::Retire {
             assert!(self.retirable.contains(&rotation.id), "the old key is retired without a grace period");
         }
-        if rotation.is_finished && self.kind != KeyKind::Ca {
+        if rotation.is_finished && matches!(self.kind, RotationKind::ServiceAccountKey | RotationKind::EncryptionKey) {
             assert!(self.objects.iter().all(|key| *key == rotation.id), "an object keeps an old key");
         }
 
@@ -316,7 +311,7 @@ impl Cluster {
         let is_accepted = |key: &String| keyrings.clone().all(|keyring| keyring.keys.contains(key));
 
         assert!(keyrings.clone().all(|keyring| is_accepted(&keyring.keys[0])), "a server refuses another's key");
-        if self.kind == KeyKind::EncryptionKey {
+        if self.kind == RotationKind::EncryptionKey {
             assert!(self.objects.iter().all(is_accepted), "a server cannot decrypt an object");
         } else {
             assert!(self.agents.iter().all(|agent| is_accepted(&agent.key)), "a server refuses a node");
@@ -333,24 +328,32 @@ impl Server {
     fn follow(&mut self, view: &View) {
         let Some(process) = &mut self.process else { return };
         let Some(rotation) = &process.applying else {
-            process.applying = plan::phase_to_apply(view, process.acknowledged).cloned();
+            process.applying = plan::phase_to_apply(view, process.state.serial).cloned();
             return;
         };
 
         if self.files.serial < rotation.serial {
+            if rotation.kind == RotationKind::BackupSecret && rotation.phase == Phase::Add {
+                if !rotation.sealed.contains(&process.state.recipient) {
+                    process.state.missed = Some(rotation.serial);
+                    process.applying = None;
+                    return;
+                }
+                process.state.recipient = pintle_base::rng::uuid();
+            }
             self.files.apply(rotation);
         } else if process.active.serial < self.files.serial {
             process.active = self.files.clone();
         } else if self.backed_up < self.files.serial {
             self.backed_up = self.files.serial;
         } else {
-            process.acknowledged = self.files.serial;
+            process.state.serial = self.files.serial;
             process.applying = None;
         }
     }
 }
 
-fn simulate(kind: KeyKind) {
+fn simulate(kind: RotationKind) {
     let mut cluster = Cluster::new(kind);
     for _ in 0..2000 {
         cluster.step();
@@ -368,21 +371,27 @@ fn simulate(kind: KeyKind) {
     let rotation = cluster.latest().rotation.as_ref().expect("a rotation");
     for server in &cluster.servers {
         assert_eq!(server.files.keys[0], rotation.id);
-        assert!(kind == KeyKind::EncryptionKey || server.files.keys.len() == 1, "an old key is still accepted");
+        let may_keep_old = matches!(kind, RotationKind::EncryptionKey | RotationKind::BackupSecret);
+        assert!(may_keep_old || server.files.keys.len() == 1, "an old key is still accepted");
     }
 }
 
 #[test]
 fn ca_rotation_locks_out_no_server_or_node_and_finishes() {
-    for_each_seed(|| simulate(KeyKind::Ca));
+    for_each_seed(|| simulate(RotationKind::Ca));
 }
 
 #[test]
 fn service_account_key_rotation_replaces_all_tokens_and_finishes() {
-    for_each_seed(|| simulate(KeyKind::ServiceAccountKey));
+    for_each_seed(|| simulate(RotationKind::ServiceAccountKey));
+}
+
+#[test]
+fn backup_secret_reaches_restarted_and_joining_servers() {
+    for_each_seed(|| simulate(RotationKind::BackupSecret));
 }
 
 #[test]
 fn encryption_key_rotation_rewrites_all_objects_and_finishes() {
-    for_each_seed(|| simulate(KeyKind::EncryptionKey));
+    for_each_seed(|| simulate(RotationKind::EncryptionKey));
 }

@@ -5,7 +5,8 @@
 //! | format | adds |
 //! |---|---|
 //! | 1 | everything up to `db24b0b` |
-//! | 2 | rotated keys, revoked users, witnesses |
+//! | 2 | rotated keys, revoked users, witnesses; everything up to `98433dc5` |
+//! | 3 | rotated backup secrets, dropped encryption keys |
 
 pub mod plan;
 pub mod rollout;
@@ -24,7 +25,7 @@ use crate::data_dir::{FORMAT, Stamp};
 use crate::errors::{conflict, no_quorum};
 use crate::limits;
 use crate::parts::Parts;
-use crate::view::{FORMAT_KEY, PROBE, View};
+use crate::view::{FORMAT_KEY, PROBE, RotationKind, View};
 
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -53,7 +54,13 @@ pub async fn confirm(parts: &Parts) -> Result<bool, Status> {
 pub fn start(parts: &Parts, group: &Group) {
     group.spawn_until_stopped("format", mark_when_confirmed(parts.clone()));
     let wait = parts.settings.confirm_upgrade_after;
-    if !wait.is_zero() {
+    let keys = parts.identity.authority();
+    let is_rotating = parts.shared.view().rotation.as_ref().is_some_and(|it| it.kind == RotationKind::BackupSecret);
+    let needs_format_3 = is_rotating || keys.has_rotated_backup_secret() || keys.has_dropped_encryption_keys();
+    if needs_format_3 && parts.shared.view().format < plan::FORMAT_3 {
+        // A restore has combined data from before the confirmation with keys from after it.
+        group.spawn_until_stopped("upgrade", confirm_after(Duration::ZERO, parts.clone()));
+    } else if !wait.is_zero() {
         group.spawn_until_stopped("upgrade", confirm_after(wait, parts.clone()));
     }
 }
@@ -80,16 +87,23 @@ async fn confirm_after(wait: Duration, parts: Parts) {
     }
 }
 
-/// Makes older releases refuse this server's data directory.
+/// Makes the releases that lack the confirmed format refuse this server's data directory.
 async fn mark_when_confirmed(parts: Parts) {
-    if parts.shared.views().wait_for(|view| plan::is_confirmed(view)).await.is_err() {
-        return;
+    let mut views = parts.shared.views();
+    for format in plan::FORMAT_2..=FORMAT {
+        if views.wait_for(|view| view.format >= format).await.is_err() {
+            return;
+        }
+        mark(&parts, format).await;
     }
+}
+
+async fn mark(parts: &Parts, format: u32) {
     loop {
         let (raft, data_dir) = (parts.raft.clone(), parts.settings.data_dir.clone());
         let mark = move || {
             raft.refuse_legacy_releases()?;
-            plan::mark(Stamp::read(&data_dir)?).map_or(Ok(()), |stamp| stamp.write(&data_dir))
+            plan::mark(Stamp::read(&data_dir)?, format).map_or(Ok(()), |stamp| stamp.write(&data_dir))
         };
         match blocking(mark).await {
             Ok(()) => return,

@@ -7,14 +7,24 @@ use crate::data_dir::{FORMAT, Stamp};
 use crate::errors::conflict;
 use crate::view::View;
 
+/// The format of rotated keys, revoked users and witnesses.
+pub const FORMAT_2: u32 = 2;
+/// The format of rotated backup secrets and dropped encryption keys.
+pub const FORMAT_3: u32 = 3;
+
 pub fn is_confirmed(view: &View) -> bool {
     view.format >= FORMAT
 }
 
-/// Refuses `feature` while a rollback is still possible, because servers of an older release would ignore or misread
-/// it.
+/// Refuses a `feature` of [`FORMAT_2`], as [`require_format`] does.
 pub fn require_confirmed(view: &View, feature: &str) -> Result<(), Status> {
-    if is_confirmed(view) {
+    require_format(view, FORMAT_2, feature)
+}
+
+/// Refuses `feature` while a rollback to a release without its `format` is still possible, because that would ignore or
+/// misread it.
+pub fn require_format(view: &View, format: u32, feature: &str) -> Result<(), Status> {
+    if view.format >= format {
         return Ok(());
     }
     Err(conflict(format!(
@@ -40,7 +50,7 @@ pub fn lagging(view: &View, members: &[raft::Peer], probe: &str) -> Vec<String> 
     members.iter().filter(|member| !is_ready(member.id)).map(|member| member.name.clone()).collect()
 }
 
-/// The stamp to write once the format is confirmed; `None` if the data directory has it.
-pub fn mark(found: Stamp) -> Option<Stamp> {
-    (found.format < FORMAT).then_some(Stamp { format: FORMAT, ..found })
+/// The stamp to write once `format` is confirmed; `None` if the data directory has it.
+pub fn mark(found: Stamp, format: u32) -> Option<Stamp> {
+    (found.format < format).then_some(Stamp { format, ..found })
 }

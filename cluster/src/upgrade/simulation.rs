@@ -92,7 +92,9 @@ impl Cluster {
                 server.has_ever_settled = true;
             }
             3 if plan::is_confirmed(&view) => {
-                if let Some(stamp) = plan::mark(Stamp { format: server.stamped_format, ..Stamp::default() }) {
+                if let Some(stamp) =
+                    plan::mark(Stamp { format: server.stamped_format, ..Stamp::default() }, view.format)
+                {
                     server.stamped_format = stamp.format;
                 }
             }
@@ -154,7 +156,7 @@ impl Cluster {
             let is_confirmed = plan::is_confirmed(self.latest());
             let is_marked = self.servers.iter().any(|server| server.stamped_format > 0);
             assert!(is_confirmed || !is_marked, "a data directory refuses a rollback that is still allowed");
-            assert_eq!(plan::require_confirmed(self.latest(), "a witness").is_ok(), is_confirmed);
+            assert_eq!(plan::require_format(self.latest(), FORMAT, "a feature").is_ok(), is_confirmed);
         }
     }
 }

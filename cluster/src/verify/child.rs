@@ -45,6 +45,8 @@ pub struct Task {
     /// An empty directory, which the server removes.
     pub(super) scratch: PathBuf,
     pub(super) secret: String,
+    /// The secrets of the files from before a rotation.
+    pub(super) fallback_secrets: Vec<String>,
     pub(super) cluster: u32,
     pub(super) history: Option<u64>,
     pub(super) server: String,
@@ -148,6 +150,8 @@ pub async fn serve(settings: impl FnOnce(&Task) -> Result<Settings>) -> Result<(
 
     let mut damage = Vec::new();
     let restored = async { verify(&task, &settings(&task)?, &mut damage).await }.await;
+    // A history that a restore has abandoned may have rotated its secret. Its files are intact.
+    damage.retain(|damage| damage.kind != DamageKind::OtherSecret || damage.name.origin().history == task.history);
     let unreadable = damage.iter().filter(|damage| damage.kind != DamageKind::Missing);
     let unreadable = unreadable.take(limits::REPORTED_FILES).map(Unreadable::new).collect();
     Ok(write_outcome(&Outcome { restored: restored.map_err(|error| format!("{error:#}")), unreadable })?)
@@ -155,7 +159,10 @@ pub async fn serve(settings: impl FnOnce(&Task) -> Result<Settings>) -> Result<(
 
 /// Restores the latest state from the files of all servers, and reads this server's own files in each target.
 async fn verify(task: &Task, settings: &Settings, damage: &mut Vec<Damage>) -> Result<Proof> {
-    let secret: Secret = task.secret.parse()?;
+    let mut secret: Secret = task.secret.parse()?;
+    for fallback in &task.fallback_secrets {
+        secret.add_fallback(&fallback.parse()?);
+    }
     let scratch = Scratch::new(task.scratch.join("restore"))?;
 
     let source = settings.remote().unwrap_or_else(|| settings.local());
@@ -231,23 +238,12 @@ fn start_watchdog(task: &Task) -> Result<()> {
                 let outcome = Outcome { restored: Err(format!("{error:#}")), unreadable: Vec::new() };
                 process::exit(i32::from(write_outcome(&outcome).is_err()));
             }
-            lower_priorities();
+            // The Raft threads of a temporary store raise their own priority, and would compete with the server's.
+            priority::lower_all_threads(limits::NICENESS);
             thread::sleep(limits::WATCHDOG_INTERVAL);
         }
     })?;
     Ok(())
-}
-
-/// The Raft threads of a temporary store raise their own priority, and would compete with those of the server.
-#[allow(unsafe_code)]
-fn lower_priorities() {
-    for thread in fs::read_dir("/proc/self/task").into_iter().flatten().flatten() {
-        let Ok(id) = thread.file_name().to_string_lossy().parse::<libc::id_t>() else { continue };
-        if priority::niceness(&thread.path()).is_some_and(|niceness| niceness < limits::NICENESS) {
-            // SAFETY: a plain system call without pointers. It fails only if the thread has ended.
-            unsafe { libc::setpriority(libc::PRIO_PROCESS as _, id, limits::NICENESS) };
-        }
-    }
 }
 
 /// The free bytes of the disk of `directory` below which a node on this machine evicts pods by default, with a margin.

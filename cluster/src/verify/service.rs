@@ -128,7 +128,7 @@ impl Verifier {
             Ok(warning) => warning,
             Err(error) => Some(format!("files may have vanished from the bucket unnoticed: {error:#}")),
         };
-        let result = match self.run_child().await {
+        let result = match self.run_with_current_secret().await {
             Ok(Some(outcome)) => self.judge(outcome, vanished).await,
             Ok(None) => bail!("the verification was interrupted; run it again"),
             Err(error) => Err(error),
@@ -143,6 +143,21 @@ impl Verifier {
         let error = result.as_ref().err().map(|error| format!("{error:#}").chars().take(limits::ERROR_CHARS).collect());
         self.update(|record| record.finish(error)).await;
         result
+    }
+
+    /// Starts over after a rotation of the secret, since the child takes the files under the new one for damaged.
+    async fn run_with_current_secret(&self) -> Result<Option<Outcome>> {
+        let secret = || {
+            let backups = Arc::clone(&self.backups);
+            blocking(move || backups.secret())
+        };
+        loop {
+            let before = secret().await?;
+            let outcome = self.run_child().await?;
+            if outcome.is_none() || secret().await? == before {
+                return Ok(outcome);
+            }
+        }
     }
 
     async fn run_child(&self) -> Result<Option<Outcome>> {
@@ -164,6 +179,7 @@ impl Verifier {
             data_dir: self.options.data_dir.clone(),
             scratch: directory,
             secret: secret.expose(),
+            fallback_secrets: secret.candidates().skip(1).map(|fallback| fallback.expose()).collect(),
             cluster: origin.cluster,
             history: origin.history,
             server: origin.server,

@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use nix::unistd::geteuid;
 use pintle_base::{clock, ports};
+use pintle_common::admin_client::store_probe;
 use pintle_common::config::{DEFAULT_CLUSTER_CIDR, DEFAULT_SERVICE_CIDR, Runtime};
 use pintle_common::exit::{self, Exit};
 use pintle_common::https::Https;
@@ -273,7 +274,7 @@ impl Up {
         let (authority, admin) = self.certificates(&state)?;
         let https = Https::new(&authority, &admin)?;
         self.network(&state, args.egress()).await?;
-        self.servers(&state, &https).await?;
+        self.servers(&state, &store_probe(&authority)?).await?;
         self.api(&state, &https).await?;
         self.nodes(&state, &authority, &https).await?;
         self.access(&mut state, &authority, &admin, args)?;
@@ -310,7 +311,7 @@ impl Up {
 
     fn certificates(&self, state: &ClusterState) -> Result<(Authority, Leaf)> {
         let step = self.progress.begin("certificates");
-        let authority = Authority::load_or_create(&self.layout.pki(), &state.name)?;
+        let authority = Authority::load_or_create_encrypting(&self.layout.pki(), &state.name)?;
         let admin = authority.issue(&Subject {
             common_name: "pintle-admin",
             organizations: &["system:masters"],

@@ -60,7 +60,8 @@ pub(crate) fn print_details(checked: &CheckedStatus) {
     if !disabled.is_empty() {
         println!("Turned off by the configuration: {}.", plain(&disabled.join(", ")));
     }
-    if let Some(key) = cluster.unfinished_rotation {
+    let of_older_server = cluster.unfinished_rotation.map(|key| key.to_string());
+    if let Some(key) = checked.rotation.map(|key| key.to_string()).or(of_older_server) {
         println!("A key rotation is unfinished, and the old key may still be in use. Finish it: pintle rotate {key}");
     }
     if let Some(upgrade) = &checked.upgrade {

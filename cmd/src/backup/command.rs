@@ -59,10 +59,7 @@ pub(crate) async fn run(command: BackupCommand) -> Result<()> {
         }
         BackupCommand::Verify(args) => verify::run(args).await,
         BackupCommand::Secret { new: true, .. } => {
-            let random: [u8; 32] = ring::rand::generate(&ring::rand::SystemRandom::new())
-                .map_err(|_| anyhow::anyhow!("the system gives no random numbers"))?
-                .expose();
-            println!("{}", pintle_backup::Secret::derive(&random).expose());
+            println!("{}", pintle_backup::Secret::random()?.expose());
             Ok(())
         }
         BackupCommand::Secret { new: false, access } => {

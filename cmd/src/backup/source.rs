@@ -98,6 +98,16 @@ impl SourceArgs {
     }
 }
 
+/// If `given` is a former secret of this server, the later key records and revocations must still be read.
+pub(crate) fn with_successors(mut given: Secret, pki_dir: &Path) -> Secret {
+    if let Ok(own) = Authority::load(pki_dir).and_then(|keys| keys.backup_secret())
+        && own.candidates().any(|candidate| candidate == given)
+    {
+        given.add_fallback(&own);
+    }
+    given
+}
+
 impl Source {
     /// The path of the named file, after a download.
     pub(crate) async fn fetch_file(&self, scratch: &Scratch, progress: &Progress) -> Result<Option<PathBuf>> {
@@ -143,6 +153,7 @@ impl SourceArgs {
         let own_clusters = recovery.copies.clusters();
         let other_listings = recovery.copies.add(other_targets.into_iter().map(Location::Target).collect());
         let mut errors = progress.during(&step, other_listings).await;
+        progress.during(&step, recovery.learn_former_secrets()).await;
         progress.clear();
 
         match unlisted {
@@ -187,11 +198,8 @@ impl SourceArgs {
 
         if clusters.len() <= 1 {
             recovery.cluster = clusters.first().copied().unwrap_or(0);
-            if recovery.has_right_secret().await == Some(false) {
-                bail!(
-                    "the secret does not fit {}: it is wrong, or the backups are from another cluster",
-                    recovery.copies.describe()
-                );
+            if let Some(mismatch) = recovery.secret_mismatch().await {
+                bail!("{mismatch}; pass this cluster's current secret with --secret-file");
             }
             return Ok(());
         }
@@ -216,7 +224,7 @@ impl SourceArgs {
         let mut candidates = Vec::new();
         for cluster in &clusters {
             recovery.cluster = *cluster;
-            if recovery.has_right_secret().await == Some(false) {
+            if recovery.secret_mismatch().await.is_some() {
                 progress.note(&format!("skipping the cluster {cluster:08x}: it has another backup secret"));
             } else {
                 candidates.push(*cluster);

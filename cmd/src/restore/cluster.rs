@@ -25,7 +25,7 @@ use pintle_store::snapshot::{RAFT_DIR, STATE_DIR};
 
 use super::RestoreArgs;
 use super::destination::{Destination, Loaded};
-use super::mode::Mode;
+use super::mode::{Intent, Mode};
 use super::protections::Protections;
 use crate::backup::source::{self, Request, Source};
 use crate::server::ServerConfig;
@@ -51,7 +51,8 @@ struct State {
 }
 
 pub(super) async fn run(args: &RestoreArgs) -> Result<()> {
-    let destination = Destination::open(&args.machine, args.config.as_deref(), args.mode.intent()).await?;
+    let intent = Intent { allows_undecryptable: args.allow_undecryptable, ..args.mode.intent() };
+    let destination = Destination::open(&args.machine, args.config.as_deref(), intent).await?;
     let restore =
         Restore { args, destination: &destination, scratch: &destination.scratch, progress: &destination.progress };
     let loaded = restore.load().await.inspect_err(|_| destination.progress.clear())?;
@@ -107,7 +108,7 @@ impl Restore<'_> {
         }
 
         let reading = &self.args.reading;
-        let secret = reading.secret(&self.destination.pki_dir())?;
+        let secret = self.secret()?;
         let request = Request { source, file, other_targets, to: self.args.to, secret };
         let (mut recovery, wanted) = reading.open(request, self.scratch, self.progress).await?;
         let is_latest = matches!(wanted, Wanted::Moment(Moment::Latest));
@@ -171,10 +172,15 @@ impl Restore<'_> {
         settings.ok()?.remote()
     }
 
+    fn secret(&self) -> Result<pintle_backup::Secret> {
+        let pki_dir = self.destination.pki_dir();
+        Ok(backup::source::with_successors(self.args.reading.secret(&pki_dir)?, &pki_dir))
+    }
+
     /// A named source may be older than the revocations, keys and settings that this machine has recorded.
     async fn add_own_records(&self, state: &mut State) -> Result<()> {
         // Without the secret there are no keys either, and the destination refuses the restore.
-        let Ok(secret) = self.args.reading.secret(&self.destination.pki_dir()) else { return Ok(()) };
+        let Ok(secret) = self.secret() else { return Ok(()) };
         let cluster = match state.cluster {
             Some(cluster) => cluster,
             None => {
@@ -190,6 +196,7 @@ impl Restore<'_> {
             let mut copies = Copies::default();
             let errors = copies.add(targets.into_iter().map(Location::Target).collect()).await;
             let mut recovery = Recovery::new(copies, cluster, secret, &scratch);
+            recovery.learn_former_secrets().await;
             recovery.history = self.args.reading.history;
             recovery.checks_revocations = true;
             let latest = recovery.copies.catalogue(cluster).plan(Moment::Latest, recovery.history).ok();

@@ -258,7 +258,8 @@ impl<'a> Destination<'a> {
 
         let bundle = if self.intent.mode == Mode::NewKeys {
             new_keys::check_lost(bundle.is_some(), contents, &self.pki_dir())?;
-            let keys = new_keys::generate(&self.scratch, "restored")?;
+            let keys = new_keys::replace_lost(&self.scratch, contents, &self.pki_dir())?;
+            new_keys::check_decryptable(contents, &keys, self.intent.allows_undecryptable, &self.progress)?;
             Some(new_keys::bundle(contents, keys, self.existing.as_ref())?)
         } else {
             bundle
@@ -307,7 +308,10 @@ impl<'a> Destination<'a> {
         let keys = new_keys::generate(&self.scratch, "rehearsal")?;
         let mut bundle = match bundle {
             Some(bundle) => bundle,
-            None => new_keys::bundle(contents, keys.clone(), None)?,
+            None => {
+                new_keys::check_decryptable(contents, &keys, self.intent.allows_undecryptable, &self.progress)?;
+                new_keys::bundle(contents, keys.clone(), None)?
+            }
         };
         if let Some(existing) = &self.existing {
             rehearsal::check_own_keys(existing, &bundle, contents)?;

@@ -18,11 +18,13 @@ pub(super) struct Intent {
     pub(super) mode: Mode,
     /// The operator vouches for the old servers of which the probes cannot tell whether they run.
     pub(super) assumes_stopped: bool,
+    /// The operator accepts objects whose encryption key is lost.
+    pub(super) allows_undecryptable: bool,
 }
 
 impl Intent {
     /// `pintle import` has no flag with which to resolve a doubt.
-    pub(super) const IMPORT: Self = Self { mode: Mode::Import, assumes_stopped: true };
+    pub(super) const IMPORT: Self = Self { mode: Mode::Import, assumes_stopped: true, allows_undecryptable: false };
 }
 
 #[derive(clap::Args)]
@@ -30,7 +32,7 @@ pub(super) struct ModeArgs {
     /// Restore a copy beside the running cluster: it gets its own keys, and touches nothing outside itself
     #[arg(long, conflicts_with_all = ["namespace", "config", "new_keys", "assume_stopped"])]
     rehearsal: bool,
-    /// Restore an unencrypted data directory or plain snapshot whose keys are lost; everything must join again
+    /// Restore a data directory or plain snapshot whose keys are lost; everything must join again
     #[arg(long, conflicts_with = "namespace")]
     new_keys: bool,
     /// Treat old servers that are stuck or unreachable as stopped, without waiting for new backup files of theirs
@@ -47,6 +49,6 @@ impl ModeArgs {
         } else {
             Mode::Takeover
         };
-        Intent { mode, assumes_stopped: self.assume_stopped }
+        Intent { mode, assumes_stopped: self.assume_stopped, allows_undecryptable: false }
     }
 }

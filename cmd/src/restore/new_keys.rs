@@ -9,8 +9,10 @@ use pintle_base::durable;
 use pintle_cluster::bundle::Bundle;
 use pintle_cluster::data_dir::Scratch;
 use pintle_cluster::restore::snapshot::Contents;
+use pintle_cluster::view::encrypts_secrets;
 use pintle_common::exit::{self, Exit};
 use pintle_common::pki::{self, Authority};
+use pintle_common::progress::Progress;
 
 use crate::server::ServerConfig;
 
@@ -29,9 +31,49 @@ The cluster has new keys, so nothing that was issued under the old ones works:
 
 /// Creates keys in the scratch directory. `purpose` becomes part of the CA's name.
 pub(super) fn generate(scratch: &Scratch, purpose: &str) -> Result<Authority> {
-    // Verifiers look an issuer up by its name, so no two CAs share one.
-    let name = format!("{purpose}-{:08x}", pintle_base::rng::below(1 << 32));
-    Authority::load_or_create(&scratch.join("new-keys"), &name)
+    Authority::load_or_create(&scratch.join("new-keys"), &ca_name(purpose))
+}
+
+/// Creates the successors of the lost keys in `pki_dir`. Encryption stays on, with the old keys if they have survived.
+pub(super) fn replace_lost(scratch: &Scratch, contents: &Contents, pki_dir: &Path) -> Result<Authority> {
+    if !contents.servers.values().any(|record| encrypts_secrets(&record.encryption_keys)) {
+        return generate(scratch, "restored");
+    }
+
+    let mut keys = Authority::load_or_create_encrypting(&scratch.join("new-keys"), &ca_name("restored"))?;
+    if let Some(surviving) = Authority::surviving_encryption_keys(pki_dir) {
+        keys.keyring.encryption.keys.splice(..0, surviving.keys);
+    }
+    Ok(keys)
+}
+
+/// Verifiers look an issuer up by its name, so no two CAs share one.
+fn ca_name(purpose: &str) -> String {
+    format!("{purpose}-{:08x}", pintle_base::rng::below(1 << 32))
+}
+
+/// Refuses objects that `keys` cannot decrypt, unless that `is_allowed`. Join tokens are deleted anyway.
+pub(super) fn check_decryptable(
+    contents: &Contents,
+    keys: &Authority,
+    is_allowed: bool,
+    progress: &Progress,
+) -> Result<()> {
+    let is_known = |name: Option<&String>| keys.keyring.encryption.keys.iter().any(|key| Some(&key.name) == name);
+    let encrypted = contents.encrypted_objects.iter();
+    let count =
+        encrypted.filter(|(key, name)| !contents.join_tokens.contains(*key) && !is_known(name.as_ref())).count();
+    if count == 0 {
+        return Ok(());
+    }
+
+    let problem = format!("{count} objects in this source are encrypted, and it holds no keys");
+    if !is_allowed {
+        let text = format!("{problem}; use a backup, which has them, or pass --allow-undecryptable");
+        return Err(exit::with(Exit::Conflict, text));
+    }
+    progress.note(&format!("warning: {problem}; delete those that the alert ObjectsUnreadable names"));
+    Ok(())
 }
 
 /// Refuses to replace keys that are not lost.
@@ -56,14 +98,6 @@ fn has_keys_of(contents: &Contents, pki_dir: &Path) -> bool {
 
 /// The bundle for a source that has none: `keys`, the networks and ports that the data records, and else the defaults.
 pub(super) fn bundle(contents: &Contents, keys: Authority, existing: Option<&ServerConfig>) -> Result<Bundle> {
-    if contents.encrypted_objects > 0 {
-        let text = format!(
-            "{} objects in this source are encrypted, and it holds no keys; use a backup, which has them",
-            contents.encrypted_objects
-        );
-        return Err(exit::with(Exit::Conflict, text));
-    }
-
     let base = existing.cloned().unwrap_or_default();
     let mut settings = base.shared_settings();
     for (key, value) in &mut settings {

@@ -3,6 +3,7 @@
 
 use pintle_base::testing::skip;
 
+use crate::operations::rotation::found_unencrypted;
 use crate::operations::servers::{ENCRYPTION, Servers, contains, now, refused};
 
 pub const LEDGER: &str = "
@@ -22,10 +23,14 @@ spec:
 
 /// Waits until a segment in the directory of `name` covers every write so far.
 pub fn until_recorded(servers: &Servers, name: char) {
+    until_recorded_in(servers, name, &format!("{name}/data/backups"));
+}
+
+pub fn until_recorded_in(servers: &Servers, name: char, directory: &str) {
     let revisions = servers.kubectl(name, "get configmaps -A -o jsonpath={.items[*].metadata.resourceVersion}").ok();
     let newest = revisions.split_whitespace().filter_map(|text| text.parse::<u64>().ok()).max();
     servers.until("the changes are recorded", || {
-        let names = servers.shell(&format!("ls {name}/data/backups/changes")).stdout;
+        let names = servers.shell(&format!("ls {directory}/changes")).stdout;
         names.lines().filter_map(|name| name.split('-').nth(2)?.parse().ok()).max() >= newest
     });
 }
@@ -179,7 +184,7 @@ fn damaged_files_are_replaced_by_those_of_another_server() {
 
 #[test]
 fn restore_keeps_revocations_and_encryption() {
-    let servers = Servers::found("a", "");
+    let servers = found_unencrypted("");
     servers.write("ann", &servers.at('a', "user add ann --role cluster-admin").ok());
     servers.kubectl_as("ann", "create secret generic db --from-literal password=hunter2").ok();
     servers.at('a', "backup save early.backup").ok();
@@ -214,7 +219,7 @@ fn restore_keeps_revocations_and_encryption() {
 
 #[test]
 fn old_disk_image_gets_the_keys_with_which_its_secrets_are_stored_again() {
-    let servers = Servers::found("a", "backup: {directory: HOME/outside}");
+    let servers = found_unencrypted("backup: {directory: HOME/outside}");
     servers.kubectl('a', "create secret generic db --from-literal password=hunter2").ok();
     servers.stop("a");
     servers.shell("cp -a a image").ok();
@@ -259,7 +264,7 @@ fn keys_of_an_abandoned_history_do_not_return() {
 
 #[test]
 fn abandoned_restore_does_not_bring_retired_keys_back() {
-    let servers = Servers::found("a", "backup: {directory: HOME/outside}");
+    let servers = found_unencrypted("backup: {directory: HOME/outside}");
     servers.write("secret", &servers.at('a', "backup secret").ok());
     servers.kubectl('a', "create secret generic db --from-literal password=hunter2").ok();
     servers.stop("a");

@@ -9,9 +9,14 @@ use pintle_tests::{KillOnDrop, pintle};
 use crate::operations::servers::{Servers, now};
 
 /// Kills in one round of [`operations_are_finished_by_running_them_again`].
-const KILLS_PER_ROUND: usize = 12;
+const KILLS_PER_ROUND: usize = 13;
 
-const KEYS: [(&str, &str); 3] = [("ca", ""), ("service-account-key", "--grace 0"), ("encryption-key", "")];
+const KEYS: [(&str, &str); 4] = [
+    ("backup-secret", ""),
+    ("ca", ""),
+    ("service-account-key", "--grace 0"),
+    ("encryption-key", "--drop-old --grace 0"),
+];
 
 struct Killer<'a> {
     servers: &'a Servers,

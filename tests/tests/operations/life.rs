@@ -84,7 +84,7 @@ impl Life {
             names.chars().for_each(|name| self.restart(name));
             self.site.restart_agent();
         };
-        let has_current_format = servers.read("a/data/server.json").contains(r#""format":2"#);
+        let has_current_format = servers.read("a/data/server.json").contains(r#""format":3"#);
         roll(&current, "abc");
         for name in "abc".chars() {
             contains(&servers.at(name, "backup list").ok(), "-upgrade-");
@@ -97,18 +97,20 @@ impl Life {
         }
 
         contains(&servers.at('a', "status").stdout, "can still be undone");
-        refused(servers.at('a', "rotate encryption-key"), 4, "pintle upgrade confirm");
+        refused(servers.at('a', "rotate backup-secret"), 4, "pintle upgrade confirm");
         roll(previous, "abc");
         roll(&current, "ab");
         // The store still has the record that c wrote as the new version.
         refused(servers.at('a', "upgrade confirm"), 4, "run an older release: c");
         roll(&current, "c");
         contains(&servers.at('a', "upgrade confirm").ok(), "is confirmed");
-        servers.until("c has recorded the format", || servers.read("c/data/server.json").contains(r#""format":2"#));
+        servers.until("c has recorded the format", || servers.read("c/data/server.json").contains(r#""format":3"#));
         servers.stop("c");
         servers.install(previous);
         servers.spawn('c');
-        contains(&servers.exits('c'), "format 2");
+        // `db24b0b` knows only the format of Raft's identity file.
+        let refusal = servers.exits('c');
+        assert!(refusal.contains("is confirmed") || refusal.contains("format 2"), "{refusal}");
         servers.install(&current);
         servers.start("c");
     }

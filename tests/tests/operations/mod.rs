@@ -4,16 +4,16 @@
 //! `PINTLE_KILLS` is the number of commands that [`interrupted`] kills; `make operations` sets 200.
 
 mod address;
-mod backups;
+pub mod backups;
 mod clients;
-mod credentials;
+pub mod credentials;
 mod damage;
 mod histories;
 mod import;
 mod interrupted;
 mod life;
 mod local;
-mod manual;
+pub mod manual;
 mod membership;
 mod model;
 mod namespaces;
@@ -21,7 +21,7 @@ mod progress;
 mod rotation;
 mod s3;
 mod seaweed;
-mod servers;
+pub mod servers;
 mod site;
 mod status;
 mod takeover;

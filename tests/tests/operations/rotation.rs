@@ -11,6 +11,15 @@ fn is_refused(servers: &Servers, kubeconfig: &str) -> bool {
     servers.kubectl_as(kubeconfig, "get --raw /version").stderr.contains("logged in")
 }
 
+/// A cluster of the server `a` whose keyring has no encryption key, as in one that an earlier release has founded.
+pub fn found_unencrypted(settings: &str) -> Servers {
+    let servers = Servers::new();
+    servers.init("a", settings);
+    servers.write("a/pki/keyring.json", "{}");
+    servers.start("a");
+    servers
+}
+
 fn stored(servers: &Servers, name: char, secret: &str) -> String {
     store(servers, name, &format!("{name}/admin.kubeconfig"), &format!("get /registry/secrets/default/{secret}")).ok()
 }
@@ -192,7 +201,7 @@ fn a_rotated_encryption_key_rewrites_secrets_and_reaches_every_server() {
     servers.until("the status is healthy", || servers.at('a', "status").code == 0);
     servers.at('a', "support-bundle support.tar.gz").ok();
     let key: serde_json::Value = serde_json::from_str(&servers.read("a/pki/keyring.json")).expect("JSON");
-    let key = key["encryption"]["keys"][1]["secret"].as_str().expect("a key");
+    let key = key["encryption"]["keys"][2]["secret"].as_str().expect("a key");
     servers
         .shell(&format!("! {{ tar -xzOf support.tar.gz; cat *.log; }} | grep -qF {key}; ! grep -rqF {key} a/data"))
         .ok();
@@ -200,7 +209,7 @@ fn a_rotated_encryption_key_rewrites_secrets_and_reaches_every_server() {
 
 #[test]
 fn encryption_is_turned_on_by_a_rotation_and_an_unreadable_object_raises_an_alert() {
-    let servers = Servers::found("a", "alerts: {after: 1s}");
+    let servers = found_unencrypted("alerts: {after: 1s}");
     servers.kubectl('a', "create secret generic one --from-literal key=value").ok();
     contains(&stored(&servers, 'a', "one"), "dmFsdWU=");
     store(&servers, 'a', "a/admin.kubeconfig", "put /registry/secrets/default/alien k8s:enc:aesgcm:v1:lost:xyz").ok();

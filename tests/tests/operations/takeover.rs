@@ -280,6 +280,7 @@ fn data_directory_is_restored_under_new_keys() {
     servers.create('a', "kept");
     servers.kubectl('a', "wait --for=create configmap/kube-root-ca.crt -n kube-system --timeout 120s").ok();
     servers.add_node('w', 'a');
+    until_recorded(&servers, 'a');
     servers.kill("aw");
     refused(servers.run("restore a/data --directory a --new-keys"), 2, "has the cluster's keys");
 
@@ -306,11 +307,19 @@ fn data_directory_is_restored_under_new_keys() {
     servers.start("d");
     assert_eq!(servers.config_maps('d'), "kept");
 
-    servers.until("encryption is on", || servers.at('d', "rotate encryption-key").code == 0);
     servers.kubectl('d', "create secret generic db --from-literal password=hunter2").ok();
+    servers.kill("d");
+    servers.shell("rm d/pki/ca.key").ok();
+    servers.run("restore d/data --directory d --new-keys").ok();
+    servers.start("d");
+    contains(&servers.kubectl('d', "get secret db -o yaml").ok(), "aHVudGVyMg==");
+
     servers.kill("d");
     servers.shell("rm -r d/pki").ok();
     refused(servers.run("restore d/data --directory d --new-keys"), 4, "are encrypted");
+    servers.run("restore d/data --directory d --new-keys --allow-undecryptable").ok();
+    servers.start("d");
+    assert_eq!(servers.config_maps('d'), "kept");
 }
 
 const API_ADDRESS: &str = "192.168.77.100";

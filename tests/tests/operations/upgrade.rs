@@ -56,7 +56,7 @@ fn new_formats_wait_until_all_servers_are_upgraded_and_the_operator_confirms() {
     servers.at('a', "rotate ca").ok();
 
     servers.stop("c");
-    edit_stamp(&servers, 'c', r#"s/"format":2/"format":3/"#);
+    edit_stamp(&servers, 'c', r#"s/"format":[0-9]+/"format":99/"#);
     servers.spawn('c');
     contains(&servers.exits('c'), "is confirmed, so");
 }
@@ -115,6 +115,39 @@ fn data_of_98433dc5_opens_and_each_new_build_takes_a_backup() {
     stamp_another_build(&servers);
     servers.start("a");
     assert_eq!(upgrade_backups(&servers), 1, "another commit of the same release is an upgrade");
+}
+
+#[test]
+fn cluster_of_98433dc5_keeps_its_features_and_format_until_confirmed() {
+    let servers = sample("98433dc5");
+    servers.init("a", "");
+    servers.start("a");
+    let has_format = |name: char, format: u32| {
+        servers.read(&format!("{name}/data/server.json")).contains(&format!(r#""format":{format}"#))
+    };
+    servers.at('a', "backup save unconfirmed.backup").ok();
+    servers.join('b', 'a');
+    servers.until("the new server locks out format 1", || has_format('b', 2) && !release_may_open(&servers, 'b'));
+
+    for line in ["user add ann --role view", "user revoke ann", "rotate encryption-key", "rotate ca"] {
+        servers.at('a', line).ok();
+    }
+    for line in ["rotate backup-secret", "rotate encryption-key --drop-old", "rotate all"] {
+        refused(servers.at('a', line), 4, "then run `pintle upgrade confirm`");
+    }
+    assert!(has_format('a', 2) && has_format('b', 2));
+
+    servers.at('a', "upgrade confirm").ok();
+    servers.until("the release is locked out", || has_format('a', 3) && has_format('b', 3));
+    servers.at('a', "rotate all --grace 0").ok();
+    assert_sample_objects(&servers);
+
+    // The restored data has format 2, and its keys have format 3.
+    servers.kill("ab");
+    servers.run("restore unconfirmed.backup --directory a").ok();
+    servers.start("a");
+    assert_sample_objects(&servers);
+    servers.until("the release is locked out again", || has_format('a', 3));
 }
 
 #[test]

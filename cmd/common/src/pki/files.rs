@@ -8,26 +8,35 @@ use std::path::Path;
 
 use anyhow::{Context, Result, anyhow};
 use pintle_apiserver::storage::encryption::RotatedKeys;
-use pintle_backup::Secret;
 use pintle_base::{durable, text};
 use serde::{Deserialize, Serialize};
 
 use super::{Authority, KEYRING, as_pkcs8, key_hashes, key_id, private_directory};
 
-/// The state that rotations leave beside `ca.crt`, `ca.key` and `sa.key`. There is no file before the first one.
+/// The keys and state beside `ca.crt`, `ca.key` and `sa.key`. The file may be missing before the first rotation.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct Keyring {
     /// Counts the phases of all rotations.
     pub serial: u64,
-    /// Kept from the first CA key, so that the operator's copy stays valid.
+    /// `None` while it follows from the CA key. A CA rotation keeps it, so that the operator's copy stays valid.
     pub(super) backup_secret: Option<String>,
+    /// Its successor, between the phases of a rotation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) next_backup_secret: Option<String>,
+    /// Its predecessors, oldest first. They only read.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) former_backup_secrets: Vec<String>,
+    /// The names of the encryption keys that no restore or join may bring back.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) dropped_encryption_keys: Vec<String>,
     /// The keys of all CAs in `ca.crt`, during a rotation.
     pub(super) ca_keys: Vec<String>,
     /// The ids of all CA keys that the cluster has had.
     pub(super) ca_lineage: Vec<String>,
-    /// Each CA, signed by its predecessor; newest first.
-    pub(super) cross_certificates: Vec<String>,
+    /// Internal. Each CA, signed by its predecessor; newest first.
+    #[doc(hidden)]
+    pub cross_certificates: Vec<String>,
     pub encryption: RotatedKeys,
 }
 
@@ -60,6 +69,8 @@ impl Authority {
                 anyhow!("{} is corrupt in line {}; copy it from another server", path.display(), error.line())
             })?;
             authority.select_ca_key()?;
+        } else {
+            authority.keyring.encryption = authority.initial_encryption()?;
         }
         Ok(authority)
     }
@@ -88,7 +99,7 @@ impl Authority {
     }
 
     /// Writes these keys to `directory`. Keys that are there stay if `keeps` says so; else they are copied aside first.
-    /// Encryption keys are never dropped.
+    /// The encryption keys of both are kept, except those that a rotation has dropped.
     pub fn install(&self, directory: &Path, keeps: impl FnOnce(&Keyring) -> bool) -> Result<()> {
         if !directory.join("ca.crt").exists() {
             return self.write_new(directory);
@@ -99,8 +110,13 @@ impl Authority {
         let (mut new, other) = if is_kept { (old.clone(), self) } else { (self.clone(), &old) };
         let keys = &mut new.keyring.encryption.keys;
         let missing: Vec<_> = other.keyring.encryption.keys.iter().filter(|key| !keys.contains(key)).cloned().collect();
-        keys.extend(missing);
-        if new.certificate != old.certificate || new.service_account_key != old.service_account_key {
+        keys.extend(missing.into_iter().filter(|key| !new.keyring.dropped_encryption_keys.contains(&key.name)));
+
+        let loses_keys = new.certificate != old.certificate
+            || new.service_account_key != old.service_account_key
+            || new.keyring.backup_secret != old.keyring.backup_secret
+            || old.keyring.encryption.keys.iter().any(|key| !keys.contains(key));
+        if loses_keys {
             let time = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ");
             old.write_new(&directory.join(format!("replaced-{time}")))?;
         }
@@ -111,7 +127,7 @@ impl Authority {
         private_directory(directory)?;
         write(directory, "ca.key", &self.key)?;
         write(directory, "sa.key", &self.service_account_key)?;
-        if self.keyring != Keyring::default() {
+        if self.keyring != Keyring::default() || self.has_encrypting_ca() {
             self.keyring.write(directory)?;
         }
         // Last, so that a directory with a certificate is complete.
@@ -142,12 +158,18 @@ impl Authority {
         }
     }
 
-    /// The secret of the cluster's backups. All servers have it, and it is in no data directory.
-    pub fn backup_secret(&self) -> Result<Secret> {
-        match &self.keyring.backup_secret {
-            Some(text) => text.parse().with_context(|| format!("read {KEYRING}")),
-            None => Ok(Secret::derive(&self.key_material()?)),
-        }
+    /// Internal. Whether the directory has had other keys, before a rotation, a restore or a join.
+    #[doc(hidden)]
+    pub fn has_replaced_keys(&self) -> bool {
+        let mut entries = std::fs::read_dir(&self.directory).into_iter().flatten().flatten();
+        self.keyring.serial > 0 || entries.any(|entry| entry.file_name().to_string_lossy().starts_with("replaced-"))
+    }
+
+    /// Internal. The encryption keys in a `directory` whose other files may be lost.
+    #[doc(hidden)]
+    pub fn surviving_encryption_keys(directory: &Path) -> Option<RotatedKeys> {
+        let keyring: Keyring = serde_json::from_str(&text::read(&directory.join(KEYRING)).ok()?).ok()?;
+        Some(keyring.encryption)
     }
 
     /// The ids of the present and former CA keys. They identify the cluster across renewals and rotations.
@@ -166,7 +188,7 @@ impl Authority {
 }
 
 impl Keyring {
-    fn write(&self, directory: &Path) -> Result<()> {
+    pub(super) fn write(&self, directory: &Path) -> Result<()> {
         write(directory, KEYRING, &serde_json::to_string_pretty(self)?)
     }
 }

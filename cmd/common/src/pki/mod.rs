@@ -1,10 +1,11 @@
 //! The cluster's CA and the leaf certificates that it signs. Used by `cluster up`, `server` and `kubeconfig`.
 //!
 //! New keys are ECDSA P-256; imported ones may be RSA. Private keys are written with mode 0600 before anything refers
-//! to them. The directory holds `ca.crt`, `ca.key`, `sa.key` (the key that signs service account tokens) and, after a
-//! [`rotation`], `keyring.json`. Servers issue their own certificates from it, at every start and again while they run.
+//! to them. The directory holds `ca.crt`, `ca.key`, `sa.key` (the key that signs service account tokens) and
+//! `keyring.json`. Servers issue their own certificates from it, at every start and again while they run.
 
 mod files;
+mod keyring;
 pub mod rotation;
 mod subject;
 
@@ -78,15 +79,32 @@ impl Authority {
     /// Loads the authority of `directory`, creating it there on first use.
     pub fn load_or_create(directory: &Path, cluster: &str) -> Result<Self> {
         if !directory.join("ca.crt").exists() {
-            Self::create(directory, cluster)?;
+            Self::create(directory, &ca_params(cluster))?;
         }
         Self::load(directory)
     }
 
-    fn create(directory: &Path, cluster: &str) -> Result<()> {
+    /// Internal. As [`Self::load_or_create`], for a new cluster: keys that are created include one that encrypts Secrets.
+    #[doc(hidden)]
+    pub fn load_or_create_encrypting(directory: &Path, cluster: &str) -> Result<Self> {
+        if directory.join("ca.crt").exists() {
+            return Self::load(directory);
+        }
+
+        let mut params = ca_params(cluster);
+        params.distinguished_name.push(DnType::OrganizationalUnitName, keyring::ENCRYPTING_UNIT);
+        Self::create(directory, &params)?;
+
+        // A crash before this loses nothing, because the key follows from the CA.
+        let authority = Self::load(directory)?;
+        authority.keyring.write(directory)?;
+        Ok(authority)
+    }
+
+    fn create(directory: &Path, params: &CertificateParams) -> Result<()> {
         fs::create_dir_all(directory).with_context(|| format!("create {}", directory.display()))?;
         let key = KeyPair::generate().context("generate the authority's key")?;
-        let certificate = ca_params(cluster).self_signed(&key).context("sign the authority's certificate")?;
+        let certificate = params.self_signed(&key).context("sign the authority's certificate")?;
         write_private(&directory.join("ca.key"), &key.serialize_pem())?;
         write_private(&directory.join("sa.key"), &KeyPair::generate()?.serialize_pem())?;
         // Last, so that a directory with a certificate is complete.
@@ -224,7 +242,7 @@ impl Authority {
         // Include the CAs, so that a joining node can compare them with the hash in its token.
         let mut chain = self.chain(leaf)?;
         chain.extend(certificates(&self.certificate)?);
-        let mut config = rustls::ServerConfig::builder()
+        let mut config = crate::listener_tls::builder()?
             .with_client_cert_verifier(clients)
             .with_single_cert(chain, private_key(&leaf.key)?)
             .context("use the server certificate")?;

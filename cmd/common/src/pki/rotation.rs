@@ -123,7 +123,7 @@ impl Authority {
         self.put_first(kind, id, usize::MAX)
     }
 
-    /// Phase 3: accepts only the key `id`. Encryption keys are never retired, since backups need them.
+    /// Phase 3: accepts only the key `id`. Encryption keys stay, since stored objects may need them.
     pub fn retire_others(&mut self, kind: KeyKind, id: &str) -> Result<()> {
         self.put_first(kind, id, 1)?;
         self.keyring.ca_keys.clear();

@@ -1,0 +1,60 @@
+//! Deletes what would turn an old credential into a certificate from the new CA: unsigned CSRs, and join tokens.
+//!
+//! They are deleted in the store, because their author may have protected them with a finalizer or a webhook.
+
+use std::time::Duration;
+
+use pintle_api::status::Status;
+use pintle_api::tokens::bootstrap::{NAME_PREFIX, NAMESPACE};
+use pintle_apiserver::storage::keys::ROOT;
+use pintle_base::clock;
+use pintle_common::admin_api::{RotationState, RotationStep};
+use pintle_proto::etcdserverpb::DeleteRangeRequest;
+use serde_json::Value;
+
+use crate::coordinator::Coordinator;
+use crate::errors::no_quorum;
+
+const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
+/// The work of one request.
+const SLICE: Duration = Duration::from_secs(5);
+
+impl Coordinator {
+    pub(super) async fn delete_requests(&self, with_tokens: bool) -> Result<RotationState, Status> {
+        let mut state = RotationState::new(RotationStep::Add, 0);
+        if with_tokens {
+            let prefix = format!("{ROOT}secrets/{NAMESPACE}/{NAME_PREFIX}");
+            // No UTF-8 text contains this byte.
+            let range_end = [prefix.as_bytes(), b"\xff"].concat().into();
+            let request = DeleteRangeRequest { key: prefix.into(), range_end, ..DeleteRangeRequest::default() };
+            let deleted = self.parts.store.delete_range(request).await.map_err(no_quorum)?.deleted;
+            tracing::info!(deleted, "deleted the join tokens for a CA rotation");
+        }
+
+        let unsigned = self.list(REQUESTS, "", name_if_unsigned).await?;
+        let began = clock::now();
+        for name in unsigned.into_iter().flatten() {
+            if began.elapsed() >= SLICE {
+                state.waiting.push(format!("CertificateSigningRequest {name}"));
+                break;
+            }
+
+            let key = format!("{ROOT}certificatesigningrequests/{name}").into();
+            let request = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
+            self.parts.store.delete_range(request).await.map_err(no_quorum)?;
+            tracing::info!(name, "deleted an unsigned certificate request for a CA rotation");
+            state.notes.push(format!("the unsigned CertificateSigningRequest {name} is deleted"));
+        }
+        Ok(state)
+    }
+}
+
+/// Other signers than the built-in ones do not use the cluster's CA.
+fn name_if_unsigned(request: &Value) -> Option<String> {
+    let is_built_in = request["spec"]["signerName"].as_str()?.starts_with("kubernetes.io/");
+    let is_signed = request["status"]["certificate"].as_str().is_some_and(|pem| !pem.is_empty());
+    if !is_built_in || is_signed {
+        return None;
+    }
+    request["metadata"]["name"].as_str().map(str::to_owned)
+}
