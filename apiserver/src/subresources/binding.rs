@@ -6,8 +6,10 @@
 use std::sync::Arc;
 
 use http::StatusCode;
+use pintle_api::kinds::Kind;
 use pintle_api::meta::{Meta, MetaMut};
 use pintle_api::status::{FieldError, Path, Status};
+use pintle_api::{names, validate};
 use pintle_base::clock;
 use serde_json::{Value, json};
 
@@ -40,7 +42,11 @@ pub(crate) async fn bind(
     let options =
         WriteOptions { user, dry_run: call.dry_run, fence: call.fence, admitted: true, ..WriteOptions::internal() };
     let binding = Arc::new(binding.clone());
-    let change = move |pod: &Value| assign(pod, &binding);
+    let change = move |pod: &Value| {
+        let bound = assign(pod, &binding)?;
+        check_metadata(kind, &bound, pod)?;
+        Ok(bound)
+    };
     registry.update_with(kind, &info.namespace, name, SUBRESOURCE, change, &options).await?;
     Ok((StatusCode::CREATED, Status::created().to_value()))
 }
@@ -52,8 +58,12 @@ fn check(binding: &Value, name: &str, namespace: &str) -> Result<(), Status> {
     if !kind.is_empty() && kind != "Node" {
         errors.push(FieldError::not_supported(&target.child("kind"), kind, &["Node", "<empty>"]));
     }
-    if text(binding, "/target/name").is_empty() {
+    let node = text(binding, "/target/name");
+    if node.is_empty() {
         errors.push(FieldError::required(&target.child("name"), ""));
+    } else if matches!(kind, "" | "Node") {
+        let invalid = |why| FieldError::invalid(&target.child("name"), node, why);
+        errors.extend(names::dns_subdomain(node).into_iter().map(invalid));
     }
     if !errors.is_empty() {
         return Err(Status::invalid("", "Binding", name, &errors));
@@ -99,6 +109,20 @@ fn assign(pod: &Value, binding: &Value) -> Result<Value, Status> {
     }
     set_condition(&mut bound, json!({ "type": "PodScheduled", "status": "True" }), clock::unix_seconds());
     Ok(bound)
+}
+
+/// Applies the rules of a pod update to the labels and annotations that the Binding added. Otherwise a Binding could
+/// replace an AppArmor profile, or make the pod a mirror pod.
+fn check_metadata(kind: &Kind, bound: &Value, unbound: &Value) -> Result<(), Status> {
+    if bound["metadata"] == unbound["metadata"] {
+        return Ok(());
+    }
+
+    // An update may not set the node name, so both sides have it.
+    let mut before = bound.clone();
+    before["metadata"] = unbound["metadata"].clone();
+    let errors = validate::update(kind, bound, &before);
+    if errors.is_empty() { Ok(()) } else { Err(Status::invalid("", "Binding", name_of(bound), &errors)) }
 }
 
 #[cfg(test)]
