@@ -22,7 +22,7 @@ use super::Authority;
 use super::https::{Https, RateLimited};
 use super::plan::{self, ISSUER, WantedCertificate};
 use crate::limits;
-use crate::runtime::{ReconcileError, api, delete_same, is_not_found};
+use crate::runtime::{ReconcileError, api, delete_same, is_not_found, path_segment};
 
 /// The key of the credentials in the account's Secret.
 const ACCOUNT: &str = "account.json";
@@ -180,7 +180,7 @@ impl<'a> Orderer<'a> {
     ) -> Result<(), OrderError> {
         let (secrets, name) =
             (Api::<Secret>::namespaced(self.client.clone(), &wanted.secret.namespace), &wanted.secret.name);
-        let old = secrets.get_opt(name).await.map_err(api(format!("read Secret {name}")))?;
+        let old = secrets.get_opt(&path_segment(name)).await.map_err(api(format!("read Secret {name}")))?;
         if old.as_ref().is_some_and(|old| plan::issuer(old).is_none()) {
             return Err(OrderError::Other(format!("somebody else has made Secret {name} meanwhile")));
         }

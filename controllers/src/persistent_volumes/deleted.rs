@@ -21,7 +21,7 @@ use super::plan::PendingEvent;
 use super::record;
 use crate::limits;
 use crate::node_lifecycle::plan::is_ready;
-use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, is_not_found};
+use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, is_not_found, path_segment};
 use crate::volume_protection::plan::is_bound;
 
 /// Has the agent of `node` set the directory of a terminating PV aside for `retention`, if it can.
@@ -51,7 +51,7 @@ async fn call_agent(
     what: &str,
 ) -> Result<Option<Value>, ReconcileError> {
     let what = format!("have node {node} {what}");
-    let uri = format!("/api/v1/nodes/{node}/proxy/deleted-volumes{path}");
+    let uri = format!("/api/v1/nodes/{}/proxy/deleted-volumes{path}", path_segment(node));
     let request = http::Request::builder().method(method).uri(uri).body(Vec::new());
     let request = request.map_err(|error| ReconcileError::Invalid(format!("{what}: {error}")))?;
 

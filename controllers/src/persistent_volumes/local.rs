@@ -27,7 +27,7 @@ use crate::limits;
 use crate::node_lifecycle::plan::is_ready;
 use crate::runtime::{
     Context, Controller, Intake, Lead, Outcome, ReconcileError, add_finalizer, api, is_already_exists, is_not_found,
-    message, remove_finalizer,
+    message, path_segment, remove_finalizer,
 };
 
 pub const PROVISIONER: &str = claims::LOCAL_PROVISIONER;
@@ -60,7 +60,7 @@ async fn call_agent(
         DirectoryOperation::Remove => (http::Method::DELETE, "remove", String::new()),
     };
     let what = format!("have node {node} {what} the directory of volume {volume}");
-    let uri = format!("/api/v1/nodes/{node}/proxy/volumes/{volume}{query}");
+    let uri = format!("/api/v1/nodes/{}/proxy/volumes/{volume}{query}", path_segment(node));
     let request = http::Request::builder().method(method).uri(uri).body(Vec::new());
     let request = request.map_err(|error| ReconcileError::Invalid(format!("{what}: {error}")))?;
     match clock::timeout(limits::VOLUME_REQUEST_TIMEOUT, lead.client.request::<Value>(request)).await {
@@ -379,7 +379,9 @@ impl Remover {
         let node = claims::annotation(&volume.metadata, claims::LOCAL_NODE).unwrap_or_default();
         let nodes: Api<Node> = Api::all(lead.client.clone());
         // With its node the directory is gone, too.
-        if node.is_empty() || nodes.get_metadata_opt(node).await.map_err(api(format!("read node {node}")))?.is_none() {
+        if node.is_empty()
+            || nodes.get_metadata_opt(&path_segment(node)).await.map_err(api(format!("read node {node}")))?.is_none()
+        {
             return Ok(());
         }
 

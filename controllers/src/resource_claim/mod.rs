@@ -23,7 +23,7 @@ use serde_json::json;
 use crate::runtime::pods::is_active;
 use crate::runtime::{
     Context, Controller, Intake, Lead, Outcome, ReconcileError, api, delete_same, is_already_exists, is_not_found,
-    is_terminating, remove_finalizer,
+    is_terminating, path_segment, remove_finalizer,
 };
 
 /// Names that are tried for one claim. A second one is needed only if somebody else has taken the first.
@@ -78,7 +78,8 @@ impl Templates {
         let read = async |name: &str| match self.claims.get(&Key::new(namespace, name)) {
             Some(known) => Ok(Some(known)),
             None => {
-                stored.get_opt(name).await.map(|claim| claim.map(Arc::new)).map_err(api(format!("read claim {name}")))
+                let found = stored.get_opt(&path_segment(name)).await;
+                found.map(|claim| claim.map(Arc::new)).map_err(api(format!("read claim {name}")))
             }
         };
         if let Some(made) = plan::recorded(pod).iter().find(|made| made.name == entry) {
@@ -203,7 +204,8 @@ impl Controller for Reservations {
                 _ if !plan::is_pod(consumer) => true,
                 Some(pod) if is_same(&pod) => !plan::is_done(&pod),
                 _ => {
-                    let pod = pods.get_opt(&consumer.name).await.map_err(api(format!("read a pod of claim {key}")))?;
+                    let pod = pods.get_opt(&path_segment(&consumer.name)).await;
+                    let pod = pod.map_err(api(format!("read a pod of claim {key}")))?;
                     let stays = pod.is_some_and(|pod| is_same(&pod) && !plan::is_done(&pod));
                     if stays {
                         outcome = Outcome::After(UNKNOWN_AGAIN);

@@ -54,12 +54,18 @@ pub(super) async fn run(client: &kube::Client, pods: &SharedReflector<Pod>, resu
 
 /// `None` if they are not all known yet.
 async fn volumes_of(client: &kube::Client, pod: &Pod) -> Option<Vec<PersistentVolume>> {
+    // The API does not validate these references, and the client does not escape them.
+    let is_name = |name: &str| pintle_api::names::dns_subdomain(name).is_empty();
     let reading = async {
         let mut volumes = Vec::new();
         for key in claims_of(pod).into_keys() {
+            if !is_name(&key.name) {
+                return Ok(None);
+            }
+
             let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &key.namespace);
             let claim = claims.get(&key.name).await?;
-            let Some(name) = volume_name(&claim) else { return Ok(None) };
+            let Some(name) = volume_name(&claim).filter(|name| is_name(name)) else { return Ok(None) };
             volumes.push(Api::<PersistentVolume>::all(client.clone()).get(name).await?);
         }
         Ok::<_, kube::Error>(Some(volumes))
