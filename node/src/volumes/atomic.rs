@@ -22,7 +22,7 @@ pub fn write(target: &Path, payload: &Payload, group: Option<u32>) -> io::Result
     if payload.files.keys().any(|path| !is_inside(path)) {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "a file's path leaves the volume"));
     }
-    let current = fs::read_link(target.join(DATA)).ok();
+    let current = fs::read_link(target.join(DATA)).ok().filter(|link| is_generation(link));
     if current.as_ref().is_some_and(|generation| holds(&target.join(generation), payload, group)) {
         // An earlier write may have been interrupted after it moved `..data`.
         return link_names(target, payload);
@@ -41,6 +41,12 @@ pub fn write(target: &Path, payload: &Payload, group: Option<u32>) -> io::Result
         tree::remove(&target.join(old))?;
     }
     Ok(())
+}
+
+/// Whether `..data` points at a directory of the writer. Its target is deleted, so any other link is only replaced.
+fn is_generation(link: &Path) -> bool {
+    let suffix = link.to_str().and_then(|name| name.strip_prefix(".."));
+    suffix.is_some_and(|suffix| !suffix.is_empty() && !suffix.contains('/'))
 }
 
 fn is_inside(path: &str) -> bool {
@@ -185,6 +191,22 @@ mod tests {
             assert!(write(dir.path(), &payload(&[(path, "x")]), None).is_err(), "{path:?}");
         }
         assert_eq!(fs::read_dir(dir.path()).expect("list").count(), 0);
+    }
+
+    #[test]
+    fn redirected_data_link_deletes_nothing_outside_the_volume() {
+        let dir = tempfile::tempdir().expect("directory");
+        let outside = dir.path().join("outside");
+        fs::create_dir(&outside).expect("mkdir");
+
+        for link in [outside.as_path(), Path::new("../outside"), Path::new("..")] {
+            let volume = tempfile::tempdir_in(&dir).expect("directory");
+            symlink(link, volume.path().join(DATA)).expect("link");
+
+            write(volume.path(), &payload(&[("a", "1")]), None).expect("written");
+            assert!(outside.exists(), "{link:?}");
+            assert_eq!(fs::read(volume.path().join("a")).expect("read"), b"1");
+        }
     }
 
     #[test]
