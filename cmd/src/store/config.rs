@@ -300,6 +300,12 @@ fn auto_compaction(given: &FlagValues, warnings: &mut Vec<String>) -> Result<Opt
         let retained: i64 = retention
             .parse()
             .with_context(|| format!("--auto-compaction-retention: {retention:?} is not a number of revisions"))?;
+        if retained < 0 {
+            warnings.push(format!(
+                "--auto-compaction-retention={retention} is negative, so history is never compacted; give the number \
+                 of revisions to keep"
+            ));
+        }
         return Ok((retained > 0).then_some(AutoCompaction::Revisions(retained)));
     }
     let hours = retention.parse::<u64>().ok().map(|hours| Duration::from_secs(hours.saturating_mul(3600)));
