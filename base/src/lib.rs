@@ -10,6 +10,8 @@ pub mod backoff;
 #[doc(hidden)]
 pub mod build;
 pub mod clock;
+#[doc(hidden)]
+pub mod closable;
 pub mod current;
 pub mod dbfiles;
 pub mod durable;

@@ -23,6 +23,7 @@ pub mod record;
 #[doc(hidden)]
 pub mod repair;
 pub mod restore;
+pub mod revocation;
 pub mod roster;
 pub mod rotation;
 pub mod settings;

@@ -10,6 +10,7 @@ mod agent;
 mod alerts;
 mod backup;
 mod bundle;
+mod cipher_suites;
 mod dashboard;
 mod images;
 mod init;
@@ -119,6 +120,9 @@ enum Command {
     /// List and remove the servers of a cluster
     #[command(subcommand)]
     Member(admin::member::MemberCommand),
+    /// Remove nodes from a cluster
+    #[command(subcommand)]
+    Node(admin::node::NodeCommand),
     /// Take, list and verify backups
     #[command(subcommand)]
     Backup(BackupCommand),
@@ -131,7 +135,7 @@ enum Command {
     User(admin::user::UserCommand),
     /// Renew admin.kubeconfig and let nodes renew expired certificates, after a long shutdown
     Renew(admin::user::RenewArgs),
-    /// Replace the CA, the service account key or the encryption key while the cluster runs
+    /// Replace the CA, the service account key, the encryption key or the backup secret while the cluster runs
     Rotate(admin::rotate::RotateArgs),
     /// Install a package on all servers and nodes, or confirm an upgrade
     #[command(subcommand)]
@@ -446,6 +450,7 @@ async fn dispatch(command: Command) -> Result<()> {
         Command::Backup(BackupCommand::Export(args)) => restore::export::run(args).await,
         Command::Restore(args) => restore::run(*args).await,
         Command::Import(args) => restore::import::run(*args).await,
+        Command::Node(command) => admin::node::run(command).await,
         Command::User(command) => admin::user::run(command).await,
         Command::Renew(args) => admin::user::renew(args).await,
         Command::Rotate(args) => admin::rotate::run(args).await,

@@ -17,6 +17,7 @@ use pintle_local::state::{DEFAULT, Layout};
 use serde_json::{Value, json};
 
 use crate::access::{Access, AccessArgs};
+use crate::admin::warn_of_unconfirmed;
 use crate::install::Installation;
 
 const NODE_TTL: u64 = 24 * 3600;
@@ -182,8 +183,17 @@ async fn list(target: &Target) -> Result<()> {
 async fn revoke(target: &Target, token: &str) -> Result<()> {
     let id = id_of(token)?;
     match target.call(Method::DELETE, &secret_path(id), &json!({})).await {
-        Ok(_) => Ok(()),
-        Err(Refusal { code: 404, .. }) => Err(exit::with(Exit::NotFound, format!("there is no token {id}"))),
+        Ok(_) => (),
+        Err(Refusal { code: 404, .. }) => return Err(exit::with(Exit::NotFound, format!("there is no token {id}"))),
         Err(refusal) => bail!("revoke the token: {}", refusal.message),
     }
+
+    let path = format!("{}{}/{id}", admin_api::ROOT, admin_api::TOKENS);
+    match target.call(Method::DELETE, &path, &json!({})).await {
+        Ok(servers) => warn_of_unconfirmed(&serde_json::from_value::<Vec<String>>(servers).unwrap_or_default()),
+        Err(refusal) => {
+            eprintln!("warning: the token is deleted, but a restore would bring it back: {}", refused(refusal))
+        }
+    }
+    Ok(())
 }

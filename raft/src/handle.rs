@@ -20,6 +20,7 @@ use crate::propose::Proposals;
 use crate::read::{ReadError, Reads};
 use crate::refusal::ProposeError;
 use crate::status::{PeerStatus, Status};
+use crate::transport::peer_policy::PeerPolicy;
 use crate::waiting::Lane;
 
 /// This process's member of the cluster. Cheap to clone.
@@ -109,6 +110,22 @@ impl Handle {
     #[doc(hidden)]
     pub async fn commit_ahead(&self, term: u64, commands: Vec<Bytes>) -> Result<(), LeaderCallError> {
         self.node.commit_ahead(term, commands).await.map_err(|_| LeaderCallError::Unavailable)
+    }
+
+    /// Internal. Judges all connections to the peer port by `policy`, and closes the open ones whose access has changed.
+    #[doc(hidden)]
+    pub fn set_peer_policy(&self, policy: PeerPolicy) {
+        self.node.peer_policy.send_replace(Some(policy));
+    }
+
+    /// Internal. Sends further requests over new connections, which present this member's current certificate. Requests
+    /// that are under way finish on the old ones.
+    #[doc(hidden)]
+    pub fn reconnect_peers(&self) {
+        let _runtime = self.runtime.enter();
+        for (id, record) in self.node.membership().nodes() {
+            self.node.links.reconnect(*id, record);
+        }
     }
 
     /// Internal. Whether every other member, asked now, runs a release that has calls to the leader.

@@ -98,6 +98,8 @@ pub use status::{PeerStatus, Role, Status};
 #[doc(hidden)]
 pub use transport::address_check::{AddressCheck, is_certificate_for_host};
 #[doc(hidden)]
+pub use transport::peer_policy::{PeerAccess, PeerPolicy};
+#[doc(hidden)]
 pub use transport::throttle::LogThrottle;
 pub use transport::tls::CERTIFICATE_NAME_PREFIX;
 pub use waiting::Lane;

@@ -30,6 +30,7 @@ use crate::snapshot::Snapshots;
 use crate::status::{Status, status};
 use crate::timing::Timing;
 use crate::transport::client::Link;
+use crate::transport::peer_policy::PeerPolicy;
 use crate::transport::{Caller, Links, Me};
 
 /// Identity, timing and known members that a [`Node`] starts with.
@@ -86,6 +87,7 @@ pub(crate) struct Node {
     pub backlog: Mutex<Backlog>,
     /// Members that last reported that they dial with their server certificate, see [`crate::peer_certificates`].
     pub single_certificate: Mutex<BTreeSet<u64>>,
+    pub peer_policy: watch::Sender<Option<PeerPolicy>>,
     pub leading: Leading,
     pub leader_handler: OnceLock<LeaderHandler>,
     /// Takes precedence over `leader_handler`; see [`crate::leader_call`].
@@ -133,6 +135,7 @@ impl Node {
             pre_votes: Mutex::default(),
             backlog: Mutex::default(),
             single_certificate: Mutex::default(),
+            peer_policy: watch::Sender::new(None),
             liveness: Liveness::new(timing.heartbeat, timing.configured_timeout()),
             elected: watch::Sender::new(false),
             heartbeat_due: Notify::new(),

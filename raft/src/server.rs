@@ -32,6 +32,7 @@ use crate::options::Peering;
 use crate::propose::to_messages;
 use crate::refusal::{Refused, refusal};
 use crate::snapshot::{Incoming, Snapshot};
+use crate::transport::peer_policy::PeerAccess;
 use crate::transport::tls::{self, Accepted, Caller, ServerTls};
 use crate::transport::{APPLIED_KEY, CLOCK_KEY, SYNC_TIME_KEY, log_hint};
 use crate::wire::{self, WireError};
@@ -45,7 +46,7 @@ pub(crate) async fn serve(
     stop: CancellationToken,
 ) -> Result<(), tonic::transport::Error> {
     let (accepted, connections) = mpsc::channel(limits::HANDSHAKES);
-    let server_tls = ServerTls::new(peering, Arc::<Node>::clone(&node));
+    let server_tls = ServerTls::new(peering, Arc::<Node>::clone(&node), node.peer_policy.subscribe());
     let accepting = listeners.into_iter().map(|listener| accept(listener, server_tls.clone(), accepted.clone()));
     let accepting = futures::future::join_all(accepting);
     let serving = tonic::transport::Server::builder()
@@ -122,6 +123,17 @@ fn stopped(error: impl std::fmt::Display) -> Status {
 }
 
 fn sender<T>(request: &Request<T>) -> Result<Caller, Status> {
+    let caller = any_sender(request)?;
+    if caller.access != PeerAccess::Full {
+        return Err(Status::permission_denied(
+            "the sender was removed from the cluster, and its certificate is revoked",
+        ));
+    }
+    Ok(caller)
+}
+
+/// Also admits a revoked certificate.
+fn any_sender<T>(request: &Request<T>) -> Result<Caller, Status> {
     request.extensions().get::<Caller>().cloned().ok_or_else(|| Status::unauthenticated("no certificate"))
 }
 
@@ -283,7 +295,8 @@ impl Consensus for Service {
     }
 
     async fn probe(&self, request: Request<pb::ProbeRequest>) -> RpcResult<pb::ProbeResponse> {
-        let (peer, tag) = (sender(&request)?, history(&request)?);
+        let peer = if request.get_ref().succession.is_some() { sender(&request)? } else { any_sender(&request)? };
+        let tag = history(&request)?;
         let request = request.into_inner();
         let checked = self.node.check_header(request.header.as_ref(), &peer);
         // A server that joined after a restore has a new id at its old address. The sender must learn that its history

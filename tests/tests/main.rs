@@ -51,6 +51,7 @@ mod released;
 mod routed;
 mod scheduler;
 mod scripts;
+mod security;
 mod slice;
 mod stock_network;
 mod store;

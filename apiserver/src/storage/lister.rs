@@ -72,6 +72,11 @@ pub(crate) trait Lister: Send + Sync {
     /// `mention` are skipped.
     fn pod_on(&self, node: &str, namespace: Option<&str>, mention: &str, test: &dyn Fn(&Value) -> bool) -> bool;
 
+    /// The revision of an object's last change, without decoding it; `None` if it is absent or that is unknown.
+    fn revision(&self, _: GroupResource, _: &str, _: &str) -> Option<i64> {
+        None
+    }
+
     /// A number that grows whenever an object of the kind has changed.
     fn version(&self, res: GroupResource) -> u64;
 
@@ -171,6 +176,10 @@ impl Lister for CacheLister {
         let in_namespace = |pod: &Object| namespace.is_none_or(|namespace| pod.namespace() == namespace);
         let pods = pods.unwrap_or_default();
         pods.iter().any(|pod| in_namespace(pod) && holds(&pod.text(false), mention.as_bytes()) && test(&pod.tree()))
+    }
+
+    fn revision(&self, res: GroupResource, namespace: &str, name: &str) -> Option<i64> {
+        Some(self.cache.get(res.kind()?, namespace, name)?.revision)
     }
 
     fn version(&self, res: GroupResource) -> u64 {

@@ -6,5 +6,7 @@
 pub mod http1;
 #[doc(hidden)]
 pub mod proxy;
+#[doc(hidden)]
+pub mod serial;
 pub mod spdy;
 pub mod tls;

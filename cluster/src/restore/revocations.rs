@@ -6,6 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
+use pintle_raft::CERTIFICATE_NAME_PREFIX;
 use serde_json::Value;
 
 use crate::blocking::blocking;
@@ -58,7 +59,8 @@ fn is_binding(key: &[u8]) -> bool {
 
 fn plan(stored: &BTreeMap<Bytes, Option<Bytes>>, revoked: &BTreeMap<String, u64>) -> CarriedOver {
     let mut carried = CarriedOver::default();
-    for (user, until) in revoked {
+    // A restore makes its own membership, in which a removed server's name may be in use again.
+    for (user, until) in revoked.iter().filter(|(name, _)| !name.starts_with(CERTIFICATE_NAME_PREFIX)) {
         let key = revocation_key(user);
         let value = stored.get(&key).and_then(Option::as_ref);
         // Servers take an unreadable time for the latest one.

@@ -5,6 +5,7 @@ pub(crate) mod any_server;
 pub(crate) mod broken_paths;
 pub(crate) mod fencing;
 pub(crate) mod member;
+pub(crate) mod node;
 pub(crate) mod report;
 pub(crate) mod rotate;
 pub(crate) mod support;
@@ -108,6 +109,17 @@ impl Admin {
             sink.write_all(&frame?.into_data().unwrap_or_default()).await?;
         }
         Ok(sink.flush().await?)
+    }
+}
+
+/// Names the servers that have not confirmed a revocation.
+pub(crate) fn warn_of_unconfirmed(servers: &[String]) {
+    for server in servers {
+        eprintln!(
+            "warning: server {} has not confirmed the revocation, and accepts the credential until it has caught up; if \
+             it runs and is cut off from the others, stop it",
+            plain(server)
+        );
     }
 }
 

@@ -14,7 +14,7 @@ use pintle_common::pki::{Authority, Leaf};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{Admin, duration, print_table};
+use super::{Admin, duration, print_table, warn_of_unconfirmed};
 use crate::access::AccessArgs;
 use crate::init::{self, ADMIN_KUBECONFIG, SERVICE_DIRECTORY};
 use crate::server::ServerConfig;
@@ -41,7 +41,7 @@ pub(crate) enum UserCommand {
         #[command(flatten)]
         access: AccessArgs,
     },
-    /// Revoke all certificates issued to a user so far, and delete the bindings that `user add` created
+    /// Revoke a user's certificates and OIDC tokens, close their connections, and delete the bindings of `user add`
     Revoke {
         /// The user, as `kubectl auth whoami` shows it; pintle-admin for admin.kubeconfig
         name: String,
@@ -61,6 +61,12 @@ pub(crate) struct Revocation {
     pub(crate) is_unknown: bool,
     /// The users that the caller may have meant.
     pub(crate) similar: Vec<String>,
+    /// The user had all permissions, or was the caller, and so may have been the last administrator.
+    pub(crate) was_administrator: bool,
+    /// The servers that may not know of the revocation yet.
+    pub(crate) unconfirmed: Vec<String>,
+    /// The server had to respond before it knew that, or had deleted the bindings.
+    pub(crate) is_unfinished: bool,
 }
 
 #[derive(clap::Args)]
@@ -97,19 +103,34 @@ pub(crate) async fn run(command: UserCommand) -> Result<()> {
             print_table(["NAME", "ROLES", "REVOKED UP TO"], users.into_iter().map(row));
         }
         UserCommand::Revoke { name, force, access } => {
-            let path = format!("{}/{}", admin_api::USERS, segment(&name));
+            let separator = if name.is_empty() || name.contains(['/', '%']) { "?name=" } else { "/" };
+            let path = format!("{}{separator}{}", admin_api::USERS, segment(&name));
             let admin = Admin::open(&access).await?;
             let revocation: Option<Revocation> = admin.send(Method::DELETE, &path, &json!({})).await?;
+            let revocation = revocation.unwrap_or_default();
             if !force {
-                report_unknown(&name, &revocation.unwrap_or_default())?;
+                report_unknown(&name, &revocation)?;
             }
-            println!("All certificates issued to {name} so far are refused.");
-            if name == init::ADMINISTRATOR {
-                println!("For a new {ADMIN_KUBECONFIG}, run on each server: pintle renew --for 0");
-            }
+            report_revocation(&name, &revocation);
         }
     }
     Ok(())
+}
+
+fn report_revocation(name: &str, revocation: &Revocation) {
+    println!("All certificates issued to {name} so far are refused.");
+    if name == init::ADMINISTRATOR {
+        println!("For a new {ADMIN_KUBECONFIG}, run on each server: pintle renew --for 0");
+    }
+    if revocation.was_administrator || name == init::ADMINISTRATOR {
+        println!("If no administrator is left, run as root on a server: pintle kubeconfig --merge");
+        println!("An administrator may have copied the cluster's keys; `pintle rotate all` replaces them.");
+    }
+
+    warn_of_unconfirmed(&revocation.unconfirmed);
+    if revocation.is_unfinished {
+        eprintln!("warning: not all servers have confirmed the revocation yet; see `pintle status`");
+    }
 }
 
 /// Fails if the operator has probably meant another user, who then still has access.

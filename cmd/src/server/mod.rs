@@ -4,6 +4,7 @@
 mod acme;
 mod admin;
 mod check;
+pub(crate) mod cluster_admins;
 mod cluster_history;
 mod config;
 mod consensus;
@@ -16,6 +17,8 @@ mod node_role;
 mod observability;
 pub(crate) mod rehearsal;
 mod security;
+mod store_ca;
+mod store_port;
 mod warm_up;
 
 use std::net::SocketAddr;
@@ -26,8 +29,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 use pintle_apiserver::auth::audit::Sink;
 use pintle_apiserver::auth::authz::SERVERS;
-use pintle_apiserver::endpoints::edge::{ClientCertificates, Tls};
-use pintle_apiserver::types::{MASTERS, PeerServer, ServiceAccountConfig};
+use pintle_apiserver::endpoints::edge::Tls;
+use pintle_apiserver::types::{PeerServer, ServiceAccountConfig};
 use pintle_apiserver::{ApiServer, UserInfo};
 use pintle_base::task::Group;
 use pintle_client::{Clients, LeaderGate, Leadership, Recorder, Reflectors};
@@ -41,7 +44,7 @@ use pintle_cluster::repair::Repair;
 use pintle_cluster::rotation::follower::{self, KeyUsers};
 use pintle_cluster::rotation::keys::token_keys;
 use pintle_cluster::shared::Shared;
-use pintle_cluster::{membership, record, upgrade};
+use pintle_cluster::{membership, record, revocation, upgrade};
 use pintle_collector::{Cluster, Records};
 use pintle_common::config::MemberConfig;
 use pintle_common::pki::{self, Authority, LEAF_LIFETIME};
@@ -49,8 +52,7 @@ use pintle_controllers::load_balancer::{Source, pool::Pool};
 use pintle_controllers::node_ipam::plan::Range;
 use pintle_controllers::{KeyUpdates, csr};
 use pintle_raft as raft;
-use pintle_store::{Store, etcd};
-use rustls_pki_types::CertificateDer;
+use pintle_store::Store;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
@@ -103,6 +105,12 @@ pub struct ServerArgs {
     /// Admission plugins to turn off; overrides the file
     #[arg(long, env = "PINTLE_DISABLE_ADMISSION_PLUGINS", value_name = "NAMES", value_delimiter = ',')]
     disable_admission_plugins: Option<Vec<String>>,
+    /// Admission plugins to turn on: AlwaysPullImages, EventRateLimit; overrides the file
+    #[arg(long, env = "PINTLE_ENABLE_ADMISSION_PLUGINS", value_name = "NAMES", value_delimiter = ',')]
+    enable_admission_plugins: Option<Vec<String>>,
+    /// An AdmissionConfiguration for PodSecurity and EventRateLimit; overrides the file
+    #[arg(long, env = "PINTLE_ADMISSION_CONTROL_CONFIG_FILE", value_name = "FILE")]
+    admission_control_config_file: Option<PathBuf>,
     /// A KubeSchedulerConfiguration: profiles, plugins, extenders; overrides the file
     #[arg(long, env = "PINTLE_SCHEDULER_CONFIG", value_name = "FILE")]
     scheduler_config: Option<PathBuf>,
@@ -132,6 +140,11 @@ impl ServerArgs {
         if let Some(plugins) = &self.disable_admission_plugins {
             config.disable_admission_plugins.clone_from(plugins);
         }
+        if let Some(plugins) = &self.enable_admission_plugins {
+            config.enable_admission_plugins.clone_from(plugins);
+        }
+        config.admission_control_config_file =
+            self.admission_control_config_file.clone().or(config.admission_control_config_file);
         config.scheduler_config = self.scheduler_config.clone().or(config.scheduler_config);
         config.security = self.security.over(&config.security)?;
         Ok(config)
@@ -153,14 +166,16 @@ pub async fn run(args: ServerArgs, log_flags: Vec<String>) -> Result<()> {
 async fn check_start(config: &ServerConfig) -> Result<()> {
     let me = config.myself()?;
     config.check()?;
+    config.security.restrict_tls()?;
     rehearsal::isolate(config);
     config.cluster_settings()?;
     config.api_address.filter(|_| !me.witness).map_or(Ok(()), api_address::check_machine)?;
     let identity = identify(config, me)?;
+    config.security.store_ca(&identity.authority())?;
 
     let discard: Sink = Arc::new(|_| Ok(()));
     let sink = (config.records()?.audit_bytes > 0).then_some(discard);
-    let guards = config.security.start(&issuer(config), sink, &Group::new("check")).await?;
+    let guards = config.security.start(&issuer(config), config.default_audit, sink, &Group::new("check")).await?;
     guards.encryption.set_rotated_keys(&identity.authority().keyring.encryption).context(pki::KEYRING)
 }
 
@@ -173,6 +188,7 @@ async fn run_member(
 ) -> Result<()> {
     let me = config.myself()?.clone();
     config.check()?;
+    config.security.restrict_tls()?;
     rehearsal::isolate(&config);
     let settings = Arc::new(config.cluster_settings()?);
     let api_address = config.api_address.filter(|_| !me.witness);
@@ -181,6 +197,7 @@ async fn run_member(
     data_dir::refuse_incomplete_restore(&config.data_dir)?;
     member::raise_file_limit()?;
     let identity = identify(&config, &me)?;
+    let store_ca = config.security.store_ca(&identity.authority())?;
     repair.prepare(&identity.peering()?).await?;
     let api_listener = (!me.witness).then(|| member::listen(config.listen_api)).transpose()?;
     let client_listener = member::listen(config.listen_client)?;
@@ -196,8 +213,10 @@ async fn run_member(
     let records = observability::collector(&config, log_flags)?;
     let audit_sink = Arc::clone(&records);
     let keep_audit: Sink = Arc::new(move |events| audit_sink.keep_audit(events));
-    let guards =
-        config.security.start(&issuer(&config), (retention.audit_bytes > 0).then_some(keep_audit), &server).await?;
+    let guards = config
+        .security
+        .start(&issuer(&config), config.default_audit, (retention.audit_bytes > 0).then_some(keep_audit), &server)
+        .await?;
     let encryption = guards.encryption.clone();
     encryption.set_rotated_keys(&identity.authority().keyring.encryption).context(pki::KEYRING)?;
     let consensus = Group::new("consensus");
@@ -215,8 +234,10 @@ async fn run_member(
     let backups = Backups::new(backup::owner(&config), backup::settings(&config)?, store.clone(), server.clone());
     let history_routes = pintle_cluster::history::routes(&settings, &shared, &raft);
     let routes = health.routes().merge(history_routes).merge(backups.routes());
-    let front = start_etcd_listener(&store, &shared, routes, &identity, clients.clone(), client_listener, &server)?;
+    let trust = store_port::Trust { cluster: clients.clone(), store_ca };
+    let front = store_port::start(&store, &shared, routes, &identity, trust, client_listener, &server)?;
     let parts = Parts { settings, identity, store, raft, health, shared, backups, encryption, clients };
+    revocation::servers::start(&parts, &server);
 
     let serve = async {
         // A server whose settings are known to match the cluster's serves cached reads while there is no quorum.
@@ -228,7 +249,7 @@ async fn run_member(
         };
         let mut users = None;
         if let Some(listener) = api_listener {
-            if config.security.audit_policy_file.is_some() {
+            if config.audits() {
                 records.open_audit_spool();
             }
             let api = start_api(&config, &parts, guards, listener, &server)?;
@@ -313,6 +334,10 @@ fn start_services(
     let label_own_node = node_role::run(parts.clone(), agent_config, cluster.reflectors.clone(), client, recorder);
     group.spawn_until_stopped("node-role", label_own_node);
 
+    if config.restrict_admin_kubeconfig {
+        let client = Clients::in_process(api.local(UserInfo::internal())).unfenced();
+        group.spawn_until_stopped("cluster-admins", cluster_admins::bind(client));
+    }
     if let Some(directory) = config.manifests_dir.clone() {
         let client = Clients::in_process(api.local(component("system:pintle:manifests"))).unfenced();
         let recorder = Recorder::start(client.clone(), "pintle-manifests", &config.name, group);
@@ -344,39 +369,6 @@ fn identify(config: &ServerConfig, me: &MemberConfig) -> Result<Identity> {
     names.dedup();
     let common_name = format!("{}{}", raft::CERTIFICATE_NAME_PREFIX, me.name);
     Identity::new(authority, common_name, SERVERS, names, LEAF_LIFETIME)
-}
-
-/// Admits only cluster administrators and servers to the etcd port, because reading the store exposes every Secret and
-/// writing to it controls the cluster. Nodes have certificates from the same CA, and are refused.
-fn may_use_the_store(
-    knows_revocations: bool,
-    clients: &ClientCertificates,
-    certificates: &[CertificateDer<'_>],
-) -> etcd::Admission {
-    let groups =
-        certificates.first().filter(|leaf| !clients.is_revoked(leaf)).map(pki::organizations).unwrap_or_default();
-    match groups.iter().any(|group| (knows_revocations && group == MASTERS) || group == SERVERS) {
-        true => etcd::Admission::As(None),
-        false => etcd::Admission::Refused,
-    }
-}
-
-fn start_etcd_listener(
-    store: &Store,
-    shared: &Shared,
-    routes: axum::Router,
-    identity: &Identity,
-    clients: ClientCertificates,
-    listener: TcpListener,
-    group: &Group,
-) -> Result<tokio::task::JoinHandle<()>> {
-    let policy_loaded = shared.policy_loaded();
-    let tls = etcd::Tls {
-        config: identity.current(|authority, leaf| authority.server_config(leaf, &["h2", "http/1.1"]))?,
-        admit: Arc::new(move |certificates| may_use_the_store(policy_loaded.is_cancelled(), &clients, certificates)),
-    };
-    let front = etcd::router(store).with_routes(routes).with_refusals_after(shared.policy_loaded());
-    Ok(member::spawn_listener(etcd::serve(front, listener, Some(tls), group.token())))
 }
 
 fn start_api(
@@ -424,7 +416,7 @@ fn start_api(
     if !config.disable_admission_plugins.is_empty() {
         tracing::warn!(plugins = ?config.disable_admission_plugins, "admission plugins are turned off");
     }
-    let api = ApiServer::with_plugins(settings, store.clone(), config.admission_plugins()?)
+    let api = ApiServer::with_plugins(settings, store.clone(), config.admission_plugins()?, guards.authorizers)
         .context("set up the API server")?;
     api.start(group);
     cluster_history::mount(&api, parts);

@@ -108,11 +108,17 @@ fn params(
     params.not_before = (now - BACKDATE).into();
     let remaining = if lifetime < LONG_LIFETIME { lifetime } else { lifetime.saturating_sub(BACKDATE) };
     params.not_after = (now + remaining).min(end).into();
-    let mut serial = [0u8; 16];
-    pintle_base::rng::fill(&mut serial);
-    serial[0] &= 0x7f;
-    params.serial_number = Some(SerialNumber::from_slice(&serial));
+    params.serial_number = Some(serial_number(request));
     Ok(params)
+}
+
+/// The certificate counts as issued when it was requested. Otherwise a client could keep a pending request in reserve,
+/// to be signed after its revocation.
+fn serial_number(request: &CertificateSigningRequest) -> SerialNumber {
+    let created = request.metadata.creation_timestamp.as_ref().map_or(0, |time| time.0.as_millisecond());
+    let mut random = [0; 10];
+    pintle_base::rng::fill(&mut random);
+    SerialNumber::from_slice(&pintle_wire::serial::encode(u64::try_from(created).unwrap_or(0), random))
 }
 
 fn end_of(authority: &Authority) -> Result<SystemTime, String> {

@@ -67,6 +67,9 @@ async fn register(options: &NodeOptions, machine: &Machine, client: &kube::Clien
         };
         match try_register(options, machine, client, &situation).await {
             Ok(node) => return node,
+            Err(kube::Error::Api(status)) if status.code == 401 => {
+                tracing::error!("{}", super::lease::CERTIFICATE_REFUSED)
+            }
             Err(error) => tracing::warn!(error = %Chain(&error), "node not registered, will retry"),
         }
         clock::sleep(backoff.next_delay()).await;

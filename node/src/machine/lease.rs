@@ -21,6 +21,11 @@ const RETRY: Duration = Duration::from_secs(2);
 /// An election delays a renewal by less.
 const LATE_AT_LEAST: Duration = Duration::from_millis(900);
 
+/// What to tell the operator about a 401.
+pub(super) const CERTIFICATE_REFUSED: &str = "the servers refuse this node's certificate; pods go on running. If it has \
+    expired, run `pintle renew` on a server. If the node was removed, run `pintle uninstall` here, or delete `pki` in \
+    the data directory and join with a new token";
+
 /// The Lease's renew interval and duration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pace {
@@ -51,6 +56,7 @@ pub async fn run(
     let api: Api<Lease> = Api::namespaced(client, NAMESPACE);
     let mut changes = nodes.changes();
     let mut misses = 0u32;
+    let mut was_refused = false;
     // The owner uid that the stored Lease is known to have.
     let mut owner = None;
     loop {
@@ -75,6 +81,13 @@ pub async fn run(
         if outcome.is_err() {
             outcome = clock::timeout(limit.saturating_sub(late), renewal).await;
         }
+
+        let is_refused = matches!(&outcome, Ok(Err(kube::Error::Api(status))) if status.code == 401);
+        if is_refused && !was_refused {
+            tracing::error!("{CERTIFICATE_REFUSED}");
+        }
+        was_refused = is_refused;
+
         match outcome {
             Ok(Ok(())) => (misses, owner) = (0, Some(uid.clone())),
             Ok(Err(error)) => {

@@ -94,12 +94,32 @@ impl Links {
         {
             return Arc::clone(link);
         }
+        let link = Arc::new(self.new_link(id, peer));
+        links.insert(id, Arc::clone(&link));
+        link
+    }
+
+    /// Replaces the connections to a peer, if there are any, and keeps what they have measured.
+    pub fn reconnect(&self, id: u64, peer: &Record) {
+        let mut links = self.links.lock();
+        let Some(old) = links.get_mut(&id) else { return };
+
+        let new = Link {
+            rtt_micros: old.rtt_micros().into(),
+            round_trips: Mutex::new(std::mem::take(&mut *old.round_trips.lock())),
+            reachability: Mutex::new(std::mem::take(&mut *old.reachability.lock())),
+            ..self.new_link(id, peer)
+        };
+        *old = Arc::new(new);
+    }
+
+    fn new_link(&self, id: u64, peer: &Record) -> Link {
         let traffic = Traffic::default();
         self.metrics.claim(&traffic, id);
         let connections = std::array::from_fn(|_| self.tagged((self.dial)(peer, traffic.clone())));
         let leader = LeaderClient::new(connections[0].clone());
         let [control, bulk, snapshot] = connections.map(client);
-        let link = Arc::new(Link {
+        Link {
             me: self.me.clone(),
             id,
             name: peer.name.clone(),
@@ -115,9 +135,7 @@ impl Links {
             round_trips: Mutex::default(),
             reachability: Mutex::default(),
             measured: self.metrics.of(id),
-        });
-        links.insert(id, Arc::clone(&link));
-        link
+        }
     }
 
     /// Whether member `id` responds at the address of `peer`. Its link is not affected.

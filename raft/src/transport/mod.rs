@@ -18,6 +18,7 @@ mod exchange;
 pub(crate) mod log_hint;
 pub(crate) mod network;
 mod outgoing;
+pub(crate) mod peer_policy;
 mod reachability;
 mod resolve;
 pub(crate) mod throttle;

@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use pintle_base::clock;
+use pintle_base::closable::Closable;
 use pintle_base::current::Current;
 use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -20,6 +21,7 @@ use tonic::transport::server::Connected;
 
 use super::address_check::{self, AddressCheck, Members};
 use super::dial::{self, Provisional};
+use super::peer_policy::{self, PeerAccess, PeerPolicies};
 use super::resolve::Resolver;
 use super::throttle::LogThrottle;
 use crate::limits;
@@ -71,18 +73,19 @@ pub(crate) struct ServerTls {
     named: bool,
     address_check: AddressCheck,
     members: Arc<dyn Members>,
+    policies: PeerPolicies,
     throttle: Arc<LogThrottle>,
 }
 
 impl ServerTls {
-    pub fn new(peering: &Peering, members: Arc<dyn Members>) -> Self {
+    pub fn new(peering: &Peering, members: Arc<dyn Members>, policies: PeerPolicies) -> Self {
         let (tls, named) = match peering {
             Peering::Named(tls) => (Some(tls.server.clone()), true),
             Peering::Trusting(tls) => (Some(tls.server.clone()), false),
             Peering::Plain => (None, false),
         };
         let address_check = AddressCheck::installed();
-        Self { tls, named, address_check, members, throttle: Arc::default() }
+        Self { tls, named, address_check, members, policies, throttle: Arc::default() }
     }
 
     async fn check_address(&self, leaf: &CertificateDer<'_>, from: IpAddr) -> io::Result<()> {
@@ -133,7 +136,7 @@ pub(super) async fn connect(
             if recorded.contains(&addr) {
                 client_tls.configured.lock().remove(&name);
             }
-            Ok(PeerStream { peer: Caller { name: None, traffic }, stream, provisional })
+            Ok(PeerStream { peer: Caller { traffic, ..Caller::default() }, stream, provisional })
         }
         Err(error) => {
             let refused = error.kind() == io::ErrorKind::ConnectionRefused;
@@ -209,14 +212,21 @@ async fn authenticate(server_tls: &ServerTls, tcp: TcpStream, from: IpAddr) -> i
     let stream = clock::timeout(limits::HANDSHAKE_TIMEOUT, handshake).await.map_err(|_| handshake_timed_out())?;
     let stream = stream.map_err(explain)?;
 
-    if !server_tls.named {
-        let leaf = stream.get_ref().1.peer_certificates().unwrap_or_default().first().cloned();
-        if let Some(leaf) = leaf {
-            server_tls.check_address(&leaf, from).await?;
-        }
-        return Ok(PeerStream { peer: Caller::default(), stream: Either::Left(stream), provisional });
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+    let (access, changed) = peer_policy::judge(server_tls.policies.clone(), chain.clone());
+    // The handshake may have begun before the CA was retired.
+    if access == PeerAccess::Untrusted {
+        return Err(io::Error::new(io::ErrorKind::PermissionDenied, "the certificate's CA is retired"));
     }
-    let common_name = common_name(stream.get_ref().1.peer_certificates());
+    let stream = Either::Left(Closable::new(stream, changed));
+
+    if !server_tls.named {
+        if let Some(leaf) = chain.first() {
+            server_tls.check_address(leaf, from).await?;
+        }
+        return Ok(PeerStream { peer: Caller { access, ..Caller::default() }, stream, provisional });
+    }
+    let common_name = common_name(Some(&chain));
     let name = common_name.as_deref().and_then(|cn| cn.strip_prefix(CERTIFICATE_NAME_PREFIX));
     let Some(name) = name else {
         let found = common_name.unwrap_or_default();
@@ -225,7 +235,7 @@ async fn authenticate(server_tls: &ServerTls, tcp: TcpStream, from: IpAddr) -> i
             format!("certificate of {found:?} is no server's"),
         ));
     };
-    Ok(PeerStream { peer: Caller::of(name.into()), stream: Either::Left(stream), provisional })
+    Ok(PeerStream { peer: Caller { access, ..Caller::of(name.into()) }, stream, provisional })
 }
 
 fn handshake_timed_out() -> io::Error {
@@ -256,11 +266,12 @@ pub(crate) struct Caller {
     /// Name of the member, from its certificate; nothing where certificates name no members.
     pub name: Option<Arc<str>>,
     pub traffic: Traffic,
+    pub access: PeerAccess,
 }
 
 impl Caller {
     pub fn of(name: Arc<str>) -> Self {
-        Self { name: Some(name), traffic: Traffic::default() }
+        Self { name: Some(name), ..Self::default() }
     }
 }
 
@@ -271,7 +282,7 @@ pub(crate) struct PeerStream<S> {
     provisional: Provisional,
 }
 
-pub(crate) type Accepted = PeerStream<tokio_rustls::server::TlsStream<TcpStream>>;
+pub(crate) type Accepted = PeerStream<Closable<tokio_rustls::server::TlsStream<TcpStream>>>;
 
 impl Connected for Accepted {
     type ConnectInfo = Caller;

@@ -13,6 +13,7 @@ use axum::http::{Request, Response};
 use axum::routing::future::RouteFuture;
 use futures::future::{Either, Ready, ready};
 use pintle_proto::etcdserverpb::kv_server::{KvServer, SERVICE_NAME};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tower::util::{MapResponse, MapResponseLayer};
 use tower::{Layer, Service};
@@ -36,6 +37,8 @@ pub struct Front {
     pub(super) http2: Http2,
     /// See [`Self::with_refusals_after`].
     pub(super) policy_loaded: Option<CancellationToken>,
+    /// See [`Self::with_policy_changes`].
+    pub(super) policy_changes: Option<watch::Receiver<()>>,
 }
 
 /// Settings of HTTP/2 connections.
@@ -110,6 +113,14 @@ impl Front {
         Self { policy_loaded: Some(policy_loaded), ..self }
     }
 
+    /// Internal. Returns this front for a port whose certificates can be revoked. After each of the `changes`, open
+    /// connections are judged again, and closed if the result differs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_policy_changes(self, changes: watch::Receiver<()>) -> Self {
+        Self { policy_changes: Some(changes), ..self }
+    }
+
     /// Returns this front with other HTTP/2 settings.
     #[must_use]
     pub fn with_http2(self, http2: Http2) -> Self {
@@ -125,7 +136,7 @@ impl From<Router> for Front {
 
 impl From<PortService> for Front {
     fn from(entry: PortService) -> Self {
-        Self { entry, http2: Http2::default(), policy_loaded: None }
+        Self { entry, http2: Http2::default(), policy_loaded: None, policy_changes: None }
     }
 }
 

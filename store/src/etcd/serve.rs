@@ -20,14 +20,16 @@ use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
+use pintle_base::closable::Closable;
 use pintle_base::current::Current;
 use pintle_base::{clock, task};
 use pintle_raft::LogThrottle;
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio_rustls::TlsAcceptor;
+use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
@@ -209,7 +211,23 @@ where
                 }
             }
 
-            let (front, name) = match admit(stream.get_ref().1.peer_certificates().unwrap_or_default()) {
+            // This precedes the decision, so that no change is missed.
+            let mut changes = front.policy_changes.clone();
+            if let Some(changes) = &mut changes {
+                changes.mark_unchanged();
+            }
+            let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+            let admission = admit(chain);
+            let stream = match changes {
+                Some(changes) => {
+                    let changed =
+                        admission_changed(admit, chain.to_vec(), admission.clone(), changes, known.peer.address);
+                    Either::Left(Closable::new(stream, changed))
+                }
+                None => Either::Right(stream),
+            };
+
+            let (front, name) = match admission {
                 Admission::Refused => {
                     log_rejection(known.peer.address, "its certificate gives no access to the store");
                     (refusing().into(), None)
@@ -229,6 +247,18 @@ where
         }
         Err(_) => tracing::debug!("client handshake took too long"),
     }
+}
+
+/// Resolves once `admit` decides otherwise about `chain`.
+async fn admission_changed(
+    admit: Admit,
+    chain: Vec<CertificateDer<'static>>,
+    admission: Admission,
+    mut changes: watch::Receiver<()>,
+    from: SocketAddr,
+) {
+    while changes.changed().await.is_ok() && admit(&chain) == admission {}
+    tracing::info!(%from, "closed a connection to the client port: its certificate's access has changed");
 }
 
 fn log_rejection(from: SocketAddr, error: &str) {

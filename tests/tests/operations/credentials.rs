@@ -108,7 +108,7 @@ fn rules_for_all_urls_and_all_reads_yield_no_keys_and_no_other_identity() {
     servers.write("body", &format!(r#"{{"proof": "", "time": "{}"}}"#, now()));
     let call = |verb: &str, route: &str| servers.kubectl_as("ann", &format!("{verb} --raw /pintle/v1/cluster{route}"));
     call("get", "").ok();
-    contains(&call("create -f body", "/members").fails(), "not a token for servers");
+    contains(&call("create -f body", "/members").fails(), "cannot administer resource \"keys\"");
     for (verb, routes) in [
         ("create -f body", "/tokens /backups /backup-secret /restores /rotations /certificate /upgrade"),
         ("replace --validate=false -f body", "/settings /renewal"),

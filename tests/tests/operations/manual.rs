@@ -10,12 +10,12 @@ const PAGES: [&str; 8] =
     ["backup", "restore", "restore-namespace", "users", "rotation", "upgrading", "keys", "members"];
 const PROGRAMS: [&str; 3] = ["pintle ", "cd ", "openssl "];
 
-/// The commands in the code blocks of a page, without their comments.
-fn commands(page: &str) -> Vec<String> {
-    let text = std::fs::read_to_string(root().join(format!("docs/operate/{page}.md"))).expect("read the page");
+/// The commands in the code blocks of a page that begin with one of `programs`, without their comments.
+pub fn commands(page: &str, programs: &[&str]) -> Vec<String> {
+    let text = std::fs::read_to_string(root().join(format!("docs/{page}.md"))).expect("read the page");
     let lines = text.split("```").skip(1).step_by(2).flat_map(str::lines);
     let lines = lines.map(|line| line.split('#').next().unwrap_or_default().trim().trim_start_matches("$ "));
-    lines.filter(|line| PROGRAMS.iter().any(|program| line.starts_with(program))).map(str::to_owned).collect()
+    lines.filter(|line| programs.iter().any(|program| line.starts_with(program))).map(str::to_owned).collect()
 }
 
 #[test]
@@ -46,7 +46,7 @@ fn the_commands_of_the_manual_work() {
     let prelude =
         format!("export KUBECONFIG=$PWD/a/admin.kubeconfig; pintle() {{ {} \"$@\"; }}; set -x", pintle().display());
     for page in PAGES {
-        let script = commands(page).join("\n");
+        let script = commands(&format!("operate/{page}"), &PROGRAMS).join("\n");
         assert!(!script.is_empty(), "{page} shows no command");
         let script = replacements.iter().fold(script, |script, (shown, here)| script.replace(shown, here));
         servers.shell(&format!("{prelude}\n{script}")).ok();

@@ -28,9 +28,15 @@ pub(crate) fn split(token: &str) -> Option<(&str, &str)> {
     (id.len() == ID_LENGTH && secret.len() == SECRET_LENGTH && plain(id) && plain(secret)).then_some((id, secret))
 }
 
+/// The namespace and name of a token's Secret.
+pub(super) fn secret_of(id: &str) -> (&'static str, String) {
+    (NAMESPACE, format!("{}{id}", bootstrap::NAME_PREFIX))
+}
+
 pub(crate) fn identify(lister: &dyn Lister, id: &str, secret: &str, now: i64) -> Result<UserInfo, RefusedToken> {
     let refuse = |why: &'static str| RefusedToken::Bootstrap { id: id.to_owned(), why };
-    let object = lister.get(SECRETS, NAMESPACE, &format!("bootstrap-token-{id}")).ok_or_else(|| refuse("unknown"))?;
+    let (namespace, name) = secret_of(id);
+    let object = lister.get(SECRETS, namespace, &name).ok_or_else(|| refuse("unknown"))?;
     if is_terminating(&object) || text(&object, "/type") != SECRET_TYPE {
         return Err(refuse("not a live bootstrap token secret"));
     }

@@ -2,16 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use pintle_wire::serial;
 use x509_parser::prelude::X509Certificate;
-
-/// Marks a serial number that contains the time of issue.
-const SERIAL_MAGIC: &[u8; 4] = b"pntl";
 
 /// Times are milliseconds since 1970.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CertificatePolicy {
-    /// By user: certificates issued up to this time are refused.
+    /// By user: certificates and tokens issued up to this time are refused.
     pub revoked: BTreeMap<String, u64>,
     /// Until this time, a node may renew its certificate although it has expired.
     pub renew_expired_until: u64,
@@ -23,16 +21,15 @@ impl CertificatePolicy {
     }
 }
 
-/// A serial number that records the time of issue. `notBefore` is backdated, so it cannot tell a certificate issued
-/// just after a revocation from one issued before it.
+/// A serial number that records the time of issue.
 pub fn serial_number(issued_millis: u64, random: [u8; 10]) -> Vec<u8> {
-    [&SERIAL_MAGIC[..], &issued_millis.to_be_bytes()[2..], &random].concat()
+    serial::encode(issued_millis, random)
 }
 
 /// When the certificate was issued, by its serial number or else by `notBefore`.
 pub(crate) fn issued_at(certificate: &X509Certificate<'_>) -> u64 {
-    match certificate.raw_serial().strip_prefix(SERIAL_MAGIC).filter(|rest| rest.len() == 16) {
-        Some(rest) => rest[..6].iter().fold(0, |millis, byte| millis << 8 | u64::from(*byte)),
+    match serial::issued_millis(certificate.raw_serial()) {
+        Some(millis) => millis,
         None => u64::try_from(certificate.validity().not_before.timestamp()).unwrap_or(0).saturating_mul(1000),
     }
 }

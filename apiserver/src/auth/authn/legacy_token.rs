@@ -13,7 +13,7 @@ use serde_json::Value;
 use subtle::ConstantTimeEq;
 
 use super::service_account::account_identity;
-use super::{RefusedToken, TokenUser, secret_data};
+use super::{GetObject, RefusedToken, TokenUser, secret_data};
 use crate::auth::audit;
 use crate::auth::tokens::Issuer;
 use crate::storage::lister::{GroupResource, Lister, SECRETS, SERVICE_ACCOUNTS, is_terminating, items, text, uid_of};
@@ -97,6 +97,16 @@ pub(crate) async fn identify(
     let mut user = account_identity(&claims.namespace, &claims.account);
     user.uid = claims.account_uid;
     Ok(TokenUser { user, audiences })
+}
+
+/// Whether a token that was accepted earlier still has its key, its Secret and its ServiceAccount.
+pub(super) fn is_backed(issuer: &Issuer, token: &str, get: &mut GetObject<'_>) -> bool {
+    let Ok((claims, _)) = issuer.check_legacy(token, &issuer.audiences) else { return false };
+    let Some(secret) = get(SECRETS, &claims.namespace, &claims.secret) else { return false };
+    let Some(account) = get(SERVICE_ACCOUNTS, &claims.namespace, &claims.account) else { return false };
+
+    let is_same_account = uid_of(&account) == claims.account_uid && !is_terminating(&account);
+    is_same_account && holds(&secret, token).is_ok() && !is_invalidated(&secret)
 }
 
 /// Checks that `secret` is a valid token Secret that holds `token`.

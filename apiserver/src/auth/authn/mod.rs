@@ -13,6 +13,7 @@ pub(crate) mod certificate_policy;
 pub mod external;
 pub(crate) mod impersonation;
 pub(crate) mod legacy_token;
+pub(crate) mod open_token;
 pub(crate) mod proxied;
 pub(crate) mod service_account;
 pub(crate) mod x509;
@@ -30,15 +31,19 @@ use serde_json::Value;
 use crate::auth::audit;
 use crate::auth::authz::{Authorizer, SERVERS, action_of};
 use crate::auth::tokens::{Form, Issuer};
-use crate::storage::lister::Lister;
+use crate::storage::lister::{GroupResource, Lister};
 use crate::types::{AUTHENTICATED, Authenticate, PeerCerts, RequestInfo, UserInfo};
 use external::ExternalAuthenticator;
+use open_token::{OpenToken, TokenSlot};
 
 /// Sub-protocol in which browsers carry a bearer token, as they cannot set headers on a WebSocket.
 pub(crate) const WEBSOCKET_BEARER: &str = "base64url.bearer.authorization.k8s.io.";
 
 /// The only resource that a node with an expired certificate may reach.
 const CSRS: (&str, &str) = ("certificates.k8s.io", "certificatesigningrequests");
+
+/// Reads a cached object by its resource, namespace and name.
+type GetObject<'a> = dyn FnMut(GroupResource, &str, &str) -> Option<Arc<Value>> + 'a;
 
 /// The reason why a bearer token was rejected, for the log.
 #[derive(Debug, thiserror::Error)]
@@ -88,9 +93,9 @@ impl Authenticator {
             // A valid token makes up for a bad certificate. Without a token, the request is rejected.
             Some(Err(why)) => {
                 tracing::info!(error = %why, "client certificate refused");
-                Some(self.bearer(&parts.headers).await?.ok_or_else(Status::unauthorized)?)
+                Some(self.bearer(parts).await?.ok_or_else(Status::unauthorized)?)
             }
-            None => self.bearer(&parts.headers).await?,
+            None => self.bearer(parts).await?,
         };
         if shown.is_none() && !self.external.allows_anonymous(&info.path) {
             return Err(Status::unauthorized());
@@ -100,18 +105,28 @@ impl Authenticator {
         }
         let asker = shown.unwrap_or_else(UserInfo::anonymous);
         audit::impersonated_by(&asker);
-        impersonation::impersonate(&self.authorizer, &asker, &parts.headers, &request).map(Some)
+        Box::pin(impersonation::impersonate(&self.authorizer, &asker, &parts.headers, &request)).await.map(Some)
     }
 
-    async fn bearer(&self, headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {
-        let Some(token) = bearer_token(headers) else { return Ok(None) };
-        match self.token(&token, &self.issuer.audiences).await {
-            Ok(found) => Ok(Some(found.user)),
+    async fn bearer(&self, parts: &http::request::Parts) -> Result<Option<UserInfo>, Status> {
+        let Some(token) = bearer_token(&parts.headers) else { return Ok(None) };
+        let user = match self.token(&token, &self.issuer.audiences).await {
+            Ok(found) => found.user,
             Err(why) => {
                 tracing::info!(error = %why, "bearer token refused");
-                Err(Status::unauthorized())
+                return Err(Status::unauthorized());
             }
+        };
+
+        if let Some(slot) = parts.extensions.get::<TokenSlot>() {
+            let open = OpenToken::new(Arc::clone(&self.issuer), Arc::clone(&self.lister), token, &user);
+            if open.is_revoked(&slot.policy.load()) {
+                tracing::info!(user = user.name, "bearer token refused: it was revoked");
+                return Err(Status::unauthorized());
+            }
+            slot.token.get_or_init(|| open);
         }
+        Ok(Some(user))
     }
 
     /// Authenticates a token for the given audiences. Used for requests and for TokenReview.

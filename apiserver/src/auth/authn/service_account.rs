@@ -3,10 +3,11 @@
 
 use std::sync::LazyLock;
 
+use pintle_base::clock;
 use prometheus::IntCounter;
 use serde_json::Value;
 
-use super::{RefusedToken, TokenUser, authenticated};
+use super::{GetObject, RefusedToken, TokenUser, authenticated};
 use crate::auth::audit;
 use crate::auth::tokens::{Claims, Issuer, ObjectRef, account_user};
 use crate::storage::lister::{GroupResource, Lister, NODES, PODS, SECRETS, SERVICE_ACCOUNTS, text, uid_of};
@@ -30,6 +31,24 @@ pub(crate) async fn identify(
     now: i64,
 ) -> Result<TokenUser, RefusedToken> {
     let (claims, audiences) = issuer.check(token, audiences, now)?;
+    for (what, res, namespace, reference) in bound_objects(&claims) {
+        must_live(lister, what, res, namespace, reference, now).await?;
+    }
+    record_stale_use(&claims, now);
+    Ok(TokenUser { user: user_of(&claims), audiences })
+}
+
+/// Whether a token that was accepted earlier still has its key and its objects.
+pub(super) fn is_backed(issuer: &Issuer, token: &str, get: &mut GetObject<'_>) -> bool {
+    let Ok(claims) = issuer.verify(token) else { return false };
+    let now = clock::unix_seconds();
+    bound_objects(&claims).all(|(_, res, namespace, reference)| {
+        get(res, namespace, &reference.name).is_some_and(|object| is_live(&object, reference, now))
+    })
+}
+
+/// The objects whose deletion revokes the token, each with its description, resource and namespace.
+fn bound_objects(claims: &Claims) -> impl Iterator<Item = (&'static str, GroupResource, &str, &ObjectRef)> {
     let k = &claims.kubernetes;
     let account = ("service account", SERVICE_ACCOUNTS, k.namespace.as_str(), Some(&k.serviceaccount));
     let bound_elsewhere = k.pod.is_some() || k.secret.is_some();
@@ -37,13 +56,10 @@ pub(crate) async fn identify(
     let secret = ("secret", SECRETS, k.namespace.as_str(), k.secret.as_ref());
     // In a pod-bound token the node is informational. Only a node-bound token is revoked with its node.
     let node = ("node", NODES, "", k.node.as_ref().filter(|_| !bound_elsewhere));
-    for (what, res, namespace, reference) in [account, pod, secret, node] {
-        if let Some(reference) = reference {
-            must_live(lister, what, res, namespace, reference, now).await?;
-        }
-    }
-    record_stale_use(&claims, now);
-    Ok(TokenUser { user: user_of(&claims), audiences })
+    [account, pod, secret, node]
+        .map(|(what, res, namespace, reference)| Some((what, res, namespace, reference?)))
+        .into_iter()
+        .flatten()
 }
 
 /// Lets operators find the clients that do not reload their token.
@@ -68,7 +84,7 @@ async fn must_live(
     now: i64,
 ) -> Result<(), RefusedToken> {
     let gone = || RefusedToken::Gone { what, name: reference.name.clone() };
-    let matches = |object: &Value| uid_of(object) == reference.uid && !is_gone(object, now);
+    let matches = |object: &Value| is_live(object, reference, now);
     match lister.get(res, namespace, &reference.name) {
         Some(object) if matches(&object) => Ok(()),
         // The cache may be stale, so check once with a consistent read.
@@ -77,6 +93,10 @@ async fn must_live(
             _ => Err(gone()),
         },
     }
+}
+
+fn is_live(object: &Value, reference: &ObjectRef, now: i64) -> bool {
+    uid_of(object) == reference.uid && !is_gone(object, now)
 }
 
 fn is_gone(object: &Value, now: i64) -> bool {

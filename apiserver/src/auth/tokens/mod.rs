@@ -10,6 +10,7 @@ pub(crate) mod request;
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -152,6 +153,7 @@ impl KeySet {
 /// Signs and checks the tokens of one cluster.
 pub(crate) struct Issuer {
     current: ArcSwap<KeySet>,
+    key_generation: AtomicU64,
     /// The `iss` claim and the base of the discovery documents.
     pub issuer: String,
     /// The audiences that this API server accepts.
@@ -163,11 +165,18 @@ impl Issuer {
         let current = ArcSwap::new(KeySet::new(&config.signing_key_pem, &config.public_keys_pem)?);
         let given = config.audiences.clone();
         let audiences = if given.is_empty() { vec![config.issuer.clone()] } else { given };
-        Ok(Self { current, issuer: config.issuer.clone(), audiences })
+        Ok(Self { current, key_generation: AtomicU64::new(0), issuer: config.issuer.clone(), audiences })
     }
 
     pub fn set_keys(&self, signing_key_pem: &str, public_keys_pem: &[String]) -> Result<(), KeyError> {
-        KeySet::new(signing_key_pem, public_keys_pem).map(|keys| self.current.store(keys))
+        self.current.store(KeySet::new(signing_key_pem, public_keys_pem)?);
+        self.key_generation.fetch_add(1, Ordering::Release);
+        Ok(())
+    }
+
+    /// Grows after each change of the keys.
+    pub fn key_generation(&self) -> u64 {
+        self.key_generation.load(Ordering::Acquire)
     }
 
     pub fn sign(&self, claims: &Claims) -> Result<String, KeyError> {
@@ -205,7 +214,8 @@ impl Issuer {
         Ok((Claims::clone(&claims), matched))
     }
 
-    fn verify(&self, token: &str) -> Result<Arc<Claims>, TokenError> {
+    /// Checks only the signature.
+    pub fn verify(&self, token: &str) -> Result<Arc<Claims>, TokenError> {
         let digest: [u8; 32] = Sha256::digest(token).into();
         let current = self.current.load();
         if let Some(known) = current.verified.lock().get(&digest) {

@@ -9,6 +9,7 @@ mod certificates;
 mod handshakes;
 mod permits;
 mod progress;
+mod revocation;
 
 use std::io;
 use std::net::SocketAddr;
@@ -25,7 +26,9 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use pintle_api::status::Status;
 use pintle_base::clock;
+use pintle_base::closable::Closable;
 use pintle_base::current::Current;
+use rustls_pki_types::CertificateDer;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
@@ -43,6 +46,8 @@ use activity::Activity;
 pub use certificates::ClientCertificates;
 use permits::{Permit, Permits};
 use progress::Progress;
+#[doc(hidden)]
+pub use revocation::ConnectionGuard;
 
 /// Serves until `stop`, then drains: HTTP/2 clients get GOAWAY, watches end, and the remaining connections are dropped
 /// after [`limits::DRAIN`].
@@ -194,21 +199,14 @@ impl Connection {
             }
             Err(_) => return,
         };
-        let changes = self.clients.as_ref().map(ClientCertificates::changes);
-        let certs = stream.get_ref().1.peer_certificates().map(|chain| PeerCerts {
-            trusted: self.clients.as_ref().is_some_and(|clients| clients.trusts(chain)),
-            chain: chain.iter().map(|cert| cert.clone().into_owned()).collect(),
-        });
-        let trusted = certs.as_ref().filter(|certs| certs.trusted).map(|certs| Arc::clone(&certs.chain));
-        let mut retired = pin!(async {
-            match (&self.clients, trusted, changes) {
-                (Some(clients), Some(chain), Some(changes)) => clients.distrusts(&chain, changes).await,
-                _ => std::future::pending().await,
-            }
-        });
-        let known = x509::ConnectionIdentity::new(
-            self.clients.as_ref().map(|clients| Arc::clone(&clients.policy)).unwrap_or_default(),
-        );
+
+        let guard = ConnectionGuard::default();
+        let (certs, must_close) = self.identify(stream.get_ref().1.peer_certificates(), &guard);
+        // The stream owns the permit, because an upgraded stream outlives its HTTP connection.
+        let stream = TokioIo::new(Closable::new(permit.held_by(stream), must_close));
+
+        let policy = self.clients.as_ref().map(|clients| Arc::clone(&clients.policy)).unwrap_or_default();
+        let known = x509::ConnectionIdentity::new(Arc::clone(&policy));
         let (activity, progress) = (Arc::new(Activity::new()), Arc::new(Progress::default()));
         let tracker = Arc::clone(&progress);
         let mut stalled = pin!(progress.stalled_for(self.deadlines.send));
@@ -219,8 +217,10 @@ impl Connection {
             let is_too_late = stop.is_cancelled();
             let (handler, in_flight, tracker) = (Arc::clone(&handler), counted.begin(), Arc::clone(&tracker));
             let (certs, admitted) = (certs.clone().map(|certs| (certs, known.clone())), Arc::clone(&admitted));
+            let mut request: Request = request.map(Body::new);
+            request.extensions_mut().insert(guard.clone());
+            let token = guard.watch_token(&mut request, &policy);
             async move {
-                let mut request: Request = request.map(Body::new);
                 if is_too_late {
                     return Ok(in_flight.until_end_of(Box::pin(refuse_while_stopping(request)).await));
                 }
@@ -229,15 +229,17 @@ impl Connection {
                     request.extensions_mut().insert(certs);
                     request.extensions_mut().insert(known);
                 }
-                let mut response = handle_in_turn(handler, &admitted, request).await;
+                let handling = pin!(handle_in_turn(handler, &admitted, request));
+                let mut response = match token {
+                    Some(token) => token.during(handling).await,
+                    None => handling.await,
+                };
                 if response.extensions().get::<MustBeRead>().is_some() {
                     response = tracker.track(response);
                 }
                 Ok::<_, std::convert::Infallible>(in_flight.until_end_of(response))
             }
         });
-        // The stream owns the permit, because an upgraded stream outlives its HTTP connection.
-        let stream = TokioIo::new(permit.held_by(stream));
         let builder = builder();
         let mut connection = pin!(builder.serve_connection_with_upgrades(stream, service));
         let mut ending = false;
@@ -246,8 +248,6 @@ impl Connection {
             let (first, idle) = if ending { (drain, drain) } else { (first_request, idle) };
             tokio::select! {
                 biased;
-                // Not gracefully: a watch would go on for as long as its client likes.
-                () = retired.as_mut() => return tracing::info!(peer = %self.address, "closed a connection: its CA was retired"),
                 result = connection.as_mut() => {
                     if let Err(error) = result {
                         tracing::debug!(peer = %self.address, %error, "connection ended");
@@ -264,6 +264,25 @@ impl Connection {
             activity.rest();
             ending = true;
         }
+    }
+
+    /// Returns the client's certificates, and a future that resolves when a revocation must close the connection.
+    fn identify(
+        &self,
+        chain: Option<&[CertificateDer<'static>]>,
+        guard: &ConnectionGuard,
+    ) -> (Option<PeerCerts>, impl Future<Output = ()> + use<>) {
+        let mut certs = chain.map(|chain| PeerCerts { trusted: false, chain: chain.into() });
+        let mut withdrawn = None;
+        if let (Some(certs), Some(clients)) = (&mut certs, &self.clients) {
+            let (is_trusted, ends) = clients.judge(Arc::clone(&certs.chain));
+            certs.trusted = is_trusted;
+            withdrawn = Some(ends);
+        }
+
+        let peer = self.address;
+        let log = move |()| tracing::info!(%peer, "closed a connection: its credential was revoked, or its CA retired");
+        (certs, guard.must_close(withdrawn).map(log))
     }
 }
 

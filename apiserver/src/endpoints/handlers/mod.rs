@@ -43,7 +43,7 @@ use crate::endpoints::{discovery, health, resource_metrics};
 use crate::protocol::request::{self, Query};
 use crate::protocol::{negotiate, response_body};
 use crate::subresources::connect::forward;
-use crate::types::{AUTHENTICATED, Body, Decision, PeerCerts, Request, RequestInfo, Response, UserInfo};
+use crate::types::{AUTHENTICATED, Body, PeerCerts, Request, RequestInfo, Response, UserInfo};
 use crate::{aggregation, limits, registry};
 
 /// State shared by all requests.
@@ -105,7 +105,8 @@ impl Handler {
         };
         let request_labels = RequestLabels::of(&kinds, &info, &query, request.method(), &headers);
         // The collector's requests are not audited, because their events would be collected in turn, without end.
-        let record = if forward::is_from_collector(&request) { None } else { self.ctx.config.audit.begin(&request) };
+        let has_no_record = forward::is_from_collector(&request) || self.ctx.config.audit.defers(&headers, &info);
+        let record = if has_no_record { None } else { self.ctx.config.audit.begin(&request) };
         let this = Arc::clone(&self);
         // Boxed, because each wrapping future would otherwise hold another copy of its state.
         let work = AssertUnwindSafe(Box::pin(this.respond(request, info.clone(), query, class))).catch_unwind();
@@ -203,11 +204,16 @@ impl Handler {
                 Err(_) => record.received_but_refused(&info).await?,
             }
         }
+        if let Err(status) = &shown {
+            Box::pin(self.ctx.config.audit.record_refusal(&parts, None, &info, status)).await;
+        }
         let user = shown?;
         if mount.is_some() {
             user.in_group(AUTHENTICATED).then_some(()).ok_or_else(Status::unauthorized)?;
-        } else if let Decision::Deny { reason } = self.ctx.hooks().authz.authorize(&user, &info) {
-            return Err(authz::forbidden(&user, &authz::action_of(&info), &reason));
+            authz::check_mounted(&*self.ctx.hooks().authz, &user, &info).await?;
+        } else if let Err(status) = authz::check_request(&*self.ctx.hooks().authz, &user, &info).await {
+            Box::pin(self.ctx.config.audit.record_refusal(&parts, Some(&user), &info, &status)).await;
+            return Err(status);
         }
         // Fail closed: quotas and webhooks that cannot be read must not be bypassed. Nodes are exempt, because
         // their heartbeats must get through.
@@ -239,6 +245,8 @@ impl Handler {
             }
             _ => None,
         };
+        // A mounted route makes API requests of its own as this user, and the history must name who is behind them.
+        let user = if mount.is_some() { audit::with_impersonator(user) } else { user };
         parts.extensions.insert(user.clone());
         let is_watch = info.verb == "watch";
         let call = Call::new(user.clone(), info, query, parts, body);

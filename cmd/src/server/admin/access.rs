@@ -1,35 +1,41 @@
-//! The permissions that the administration API requires.
+//! The permissions that the administration API requires, as resources of the API group `pintle.io`.
 //!
-//! Roles written for Kubernetes often grant all non-resource URLs, or all reads, because neither reaches a key there.
-//! Routes that hand out keys or change the cluster therefore also need a verb that such roles lack.
+//! Roles written for Kubernetes often grant all non-resource URLs, or all ordinary verbs, because neither reaches a key
+//! there. Routes that hand out keys or change the cluster therefore need a verb that such roles lack.
 
 use pintle_api::status::Status;
+use pintle_api::tokens::bootstrap;
 use pintle_apiserver::types::Decision;
 use pintle_apiserver::{RequestInfo, UserInfo};
 use pintle_cluster::backup::restorable;
+use pintle_cluster::verify::service as verification;
 use pintle_common::admin_api;
 
-use super::{Routes, forbidden};
+use super::Routes;
 
-const VERB: &str = "administer";
+const ADMINISTER: &str = "administer";
 const GROUP: &str = "pintle.io";
 
 impl Routes {
     /// Authorizes `request`, whose path below [`admin_api::ROOT`] consists of `collection` and `name`.
-    pub(super) fn authorize(
+    pub(super) async fn authorize(
         &self,
         user: &UserInfo,
         request: &RequestInfo,
         collection: &str,
         name: Option<&str>,
     ) -> Result<(), Status> {
-        if !needs_only_url(&request.verb, collection, name) {
-            self.require(user, VERB, GROUP, collection.trim_start_matches('/'), name.unwrap_or_default())?;
+        let permission = permission(&request.verb, collection, name);
+        // Roles for earlier releases name these routes by their URL.
+        let url_suffices = permission.api_group == GROUP && permission.verb != ADMINISTER;
+        if url_suffices && self.allows(user, request) {
+            // A webhook's denial of the resource counts nevertheless.
+            let verdict = self.coordinator.api.ctx().hooks().authz.verdict(user, &permission).await;
+            if !verdict.denied {
+                return Ok(());
+            }
         }
-        if !self.allows(user, request) {
-            return Err(forbidden(format!("User {:?} cannot {} path {:?}", user.name, request.verb, request.path)));
-        }
-        Ok(())
+        self.check(user, &permission)
     }
 
     /// Requires a permission at the cluster scope.
@@ -41,22 +47,23 @@ impl Routes {
         resource: &str,
         name: &str,
     ) -> Result<(), Status> {
-        let request = RequestInfo {
-            verb: verb.into(),
-            is_resource: true,
-            api_group: group.into(),
-            resource: resource.into(),
-            name: name.into(),
-            ..RequestInfo::default()
-        };
-        if self.allows(user, &request) {
+        self.check(user, &cluster_scoped(verb, group, resource, name))
+    }
+
+    fn check(&self, user: &UserInfo, permission: &RequestInfo) -> Result<(), Status> {
+        if self.allows(user, permission) {
             return Ok(());
         }
-        let why = format!(
-            "User {:?} cannot {verb} resource {resource:?} in API group {group:?} at the cluster scope",
-            user.name
-        );
-        Err(Status::forbidden(group, resource, name, &why))
+
+        let RequestInfo { verb, api_group, resource, namespace, name, .. } = permission;
+        let scope = if namespace.is_empty() {
+            "at the cluster scope".to_owned()
+        } else {
+            format!("in the namespace {namespace:?}")
+        };
+        let why =
+            format!("User {:?} cannot {verb} resource {resource:?} in API group {api_group:?} {scope}", user.name);
+        Err(Status::forbidden(api_group, resource, name, &why))
     }
 
     fn allows(&self, user: &UserInfo, request: &RequestInfo) -> bool {
@@ -64,12 +71,34 @@ impl Routes {
     }
 }
 
-/// True for the routes that only report health, and for those that act with the caller's own permissions. A new route
-/// is restricted unless it is listed here.
-fn needs_only_url(verb: &str, collection: &str, name: Option<&str>) -> bool {
-    matches!(
-        (verb, collection, name),
-        ("get", "" | admin_api::BACKUPS | restorable::PATH, None)
-            | ("post", admin_api::USERS | admin_api::KUBEADM, None)
-    )
+/// The permission that a route needs. A new route needs [`ADMINISTER`] unless it is listed here.
+fn permission(method: &str, collection: &str, name: Option<&str>) -> RequestInfo {
+    let own_resource = collection.trim_start_matches('/');
+    let (verb, resource) = match (method, collection, name) {
+        ("get", "", None) => ("get", "status"),
+        ("get", admin_api::BACKUPS | restorable::PATH, None) => ("list", "backups"),
+        // These create objects with the caller's own permissions.
+        ("post", admin_api::USERS | admin_api::KUBEADM, None) => ("create", own_resource),
+        // Each of these yields the CA key.
+        ("post", admin_api::MEMBERS | admin_api::TOKENS | admin_api::BACKUP_SECRET, None) => (ADMINISTER, "keys"),
+        ("post", admin_api::CERTIFICATE, None) => (ADMINISTER, "rotations"),
+        ("post", verification::ROUTE, None) => (ADMINISTER, "backups"),
+        ("delete", admin_api::TOKENS, Some(id)) => {
+            let secret = cluster_scoped("delete", "", "secrets", &format!("{}{id}", bootstrap::NAME_PREFIX));
+            return RequestInfo { namespace: bootstrap::NAMESPACE.to_owned(), ..secret };
+        }
+        _ => (ADMINISTER, own_resource),
+    };
+    cluster_scoped(verb, GROUP, resource, name.unwrap_or_default())
+}
+
+fn cluster_scoped(verb: &str, group: &str, resource: &str, name: &str) -> RequestInfo {
+    RequestInfo {
+        verb: verb.into(),
+        is_resource: true,
+        api_group: group.into(),
+        resource: resource.into(),
+        name: name.into(),
+        ..RequestInfo::default()
+    }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use pintle_api::status::Status;
+use pintle_api::tokens::bootstrap::USER_PREFIX;
 use pintle_apiserver::UserInfo;
 use pintle_cluster::bundle::Bundle;
 use pintle_cluster::errors::no_quorum;
@@ -19,11 +20,12 @@ impl Routes {
     pub(super) async fn join(
         &self,
         user: &UserInfo,
-        is_admin: bool,
+        authorized: Result<(), Status>,
         request: JoinRequest,
     ) -> Result<JoinResponse<Bundle>, Status> {
-        if !is_admin {
-            self.check_token(user, &request.proof).await?;
+        match authorized {
+            Err(_) if user.name.starts_with(USER_PREFIX) => self.check_token(user, &request.proof).await?,
+            authorized => authorized?,
         }
 
         let collect = || bundle::collect(&self.config);

@@ -19,11 +19,12 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream;
-use http::StatusCode;
 use http::header::CONTENT_TYPE;
+use http::{Method, StatusCode};
 use pintle_api::status::{Reason, Status};
 use pintle_apiserver::endpoints::mounts::{Access, Mount};
 use pintle_apiserver::protocol::negotiate;
+use pintle_apiserver::protocol::request::Query;
 use pintle_apiserver::types::{Request, Response};
 use pintle_apiserver::{ApiServer, RequestInfo, UserInfo};
 use pintle_base::clock;
@@ -32,6 +33,7 @@ use pintle_cluster::backup::restorable;
 use pintle_cluster::coordinator::Coordinator;
 use pintle_cluster::health::CheckedStatus;
 use pintle_cluster::parts::Parts;
+use pintle_cluster::revocation::nodes;
 use pintle_cluster::upgrade;
 use pintle_cluster::verify::service::{self as verification, Verifier};
 use pintle_common::admin_api::{self, JobOutcome};
@@ -90,8 +92,11 @@ impl Routes {
         // Authorization and routing both use the path as the API server has decoded it.
         let info: &RequestInfo = head.extensions.get().ok_or_else(Status::no_such_path)?;
         let path = info.path.strip_prefix(admin_api::ROOT).ok_or_else(Status::no_such_path)?;
+        let query = Query::parse(head.uri.query());
         let (collection, name) = match path.rsplit_once('/') {
             Some((collection, name)) if !collection.is_empty() => (collection, Some(name)),
+            // The name of an OIDC user may have slashes, which a path segment cannot carry.
+            _ if path == admin_api::USERS && head.method == Method::DELETE => (path, Some(query.text("name"))),
             _ => (path, None),
         };
 
@@ -100,11 +105,11 @@ impl Routes {
         }
 
         let route = (head.method.as_str(), collection, name);
-        let authorized = self.authorize(&user, info, collection, name);
+        let authorized = self.authorize(&user, info, collection, name).await;
         match route {
             ("GET", admin_api::CA, None) => return json(&self.parts().identity.authority().certificate),
             ("POST", admin_api::MEMBERS, None) => {
-                return json(self.join(&user, authorized.is_ok(), decode(body).await?).await?);
+                return json(self.join(&user, authorized, decode(body).await?).await?);
             }
             _ => authorized?,
         }
@@ -124,7 +129,14 @@ impl Routes {
             ("POST", admin_api::RESTORES, None) => self.restore_namespace(user, decode(body).await?),
             ("GET", admin_api::USERS, None) => json(self.list_users().await?),
             ("POST", admin_api::USERS, None) => json(self.add_user(&user, decode(body).await?).await?),
-            ("DELETE", admin_api::USERS, Some(name)) => json(self.revoke_user(name).await?),
+            ("DELETE", admin_api::USERS, Some(name)) => {
+                let own_connection = if user.name == name { head.extensions.get().cloned() } else { None };
+                json(self.revoke_user(name, own_connection).await?)
+            }
+            ("DELETE", admin_api::TOKENS, Some(id)) => json(self.revoke_token(id).await?),
+            ("DELETE", nodes::ROUTE, Some(name)) => {
+                json(self.coordinator.remove_node(name, decode(body).await?).await?)
+            }
             ("PUT", admin_api::RENEWAL, None) => json(self.allow_renewal(decode(body).await?).await?),
             ("POST", admin_api::ROTATIONS, None) => json(self.coordinator.rotate(decode(body).await?).await?),
             ("POST", admin_api::CERTIFICATE, None) => json(self.coordinator.reissue(head.extensions.get())?),

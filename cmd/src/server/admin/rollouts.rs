@@ -40,7 +40,7 @@ impl Routes {
         if !is_administrator {
             return Err(not_administrator(&user.name));
         }
-        self.authorize(user, info, route.1, route.2)?;
+        self.authorize(user, info, route.1, route.2).await?;
 
         match route {
             ("POST", ROLLOUTS, None) => json(self.coordinator.begin_rollout(user, decode(body).await?).await?),

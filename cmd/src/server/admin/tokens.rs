@@ -28,6 +28,14 @@ impl Routes {
         Ok(ServerToken { ca_hash, bootstrap, proof }.expose())
     }
 
+    /// Records that a token is revoked, so that a restore of its Secret does not make it valid again. Returns the servers
+    /// that may not know of it yet.
+    pub(super) async fn revoke_token(&self, id: &str) -> Result<Vec<String>, Status> {
+        let id = join_token::id_of(id).map_err(|error| Status::bad_request(error.to_string()))?;
+        self.coordinator.revoke(&format!("{USER_PREFIX}{id}"), None).await?;
+        Ok(self.coordinator.confirm_revocations().await)
+    }
+
     /// Succeeds if `user` has authenticated with the bootstrap token that `proof` was made for.
     pub(super) async fn check_token(&self, user: &UserInfo, proof: &str) -> Result<(), Status> {
         let refused =

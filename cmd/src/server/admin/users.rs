@@ -1,21 +1,26 @@
 //! Issues and revokes users' client certificates, and lets nodes renew expired ones.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::Method;
 use jiff::Timestamp;
 use pintle_api::names;
 use pintle_api::status::Status;
+use pintle_api::tokens::{account_of, bootstrap};
 use pintle_apiserver::UserInfo;
+use pintle_apiserver::endpoints::edge::ConnectionGuard;
 use pintle_base::clock;
 use pintle_cluster::errors::{internal, no_quorum, not_found};
-use pintle_cluster::upgrade;
-use pintle_cluster::view::{RENEW_UNTIL, REVOKED};
+use pintle_cluster::revocation::{self, plan::NODE_PREFIX};
+use pintle_cluster::view::RENEW_UNTIL;
 use pintle_common::admin_api::{Credentials, Lifetime, NewUser, UserEntry};
 use pintle_common::admin_client::segment;
 use pintle_common::pki::{Leaf, Subject};
+use pintle_raft::CERTIFICATE_NAME_PREFIX;
 use serde_json::{Value, json};
+use tokio::sync::oneshot;
 
 use super::Routes;
 use crate::admin::user::Revocation;
@@ -24,7 +29,11 @@ use crate::init::ADMINISTRATOR;
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 /// On the bindings that `user add` has created.
 const LABEL: &str = "pintle.io/user-binding";
+/// Callers who revoke themselves get their response by then, because their connection is about to be closed.
+const OWN_REVOCATION_TIMEOUT: Duration = Duration::from_secs(3);
 const SIMILAR_USERS_SHOWN: usize = 3;
+/// The name of an OIDC user may begin with the URL of its issuer.
+const MAX_REVOKED_NAME_BYTES: usize = 1024;
 const MAX_LIFETIME: Duration = Duration::from_secs(10 * 365 * 86_400);
 const MAX_RENEWAL_WINDOW: Duration = Duration::from_secs(30 * 86_400);
 
@@ -77,26 +86,64 @@ impl Routes {
 
     /// Revokes any name, because servers keep no list of the certificates that were issued. The result says whether the
     /// name looks like a mistake.
-    pub(super) async fn revoke_user(&self, name: &str) -> Result<Revocation, Status> {
-        check_name(name)?;
-        let before = self.parts().shared.current().await.map_err(no_quorum)?;
-        upgrade::plan::require_confirmed(&before, "revoking a user")?;
-        self.parts()
-            .shared
-            .put(&format!("{REVOKED}{name}"), clock::unix_millis().to_string())
-            .await
-            .map_err(no_quorum)?;
-        tracing::info!(user = name, "revoked a user's certificates");
-        self.parts().backups.save_revocation().await;
-        let bound = self.bound_users().await;
-
-        // As the server: callers may have revoked themselves.
-        for binding in self.bindings().await?.iter().filter(|binding| binding["subjects"][0]["name"] == name) {
-            let (namespace, name) = (binding["metadata"]["namespace"].as_str(), binding["metadata"]["name"].as_str());
-            let path = format!("{}/{}", bindings_path(namespace), segment(name.unwrap_or_default()));
-            self.coordinator.call(&UserInfo::internal(), Method::DELETE, &path, &Value::Null).await?;
+    ///
+    /// `own_connection` is that of a caller who revokes their own name.
+    pub(super) async fn revoke_user(
+        self: Arc<Self>,
+        name: &str,
+        own_connection: Option<ConnectionGuard>,
+    ) -> Result<Revocation, Status> {
+        check_revocable(name)?;
+        let was_revoked = self.parts().shared.current().await.map_err(no_quorum)?.policy.revoked.contains_key(name);
+        if let Some(connection) = &own_connection {
+            connection.expect_own_revocation();
         }
-        Ok(assess(name, &bound?, before.policy.revoked.contains_key(name)))
+        let deadline = clock::now() + OWN_REVOCATION_TIMEOUT;
+
+        // In a task, because the revocation may close this request's connection.
+        let (stored, is_stored) = oneshot::channel();
+        let (finished, outcome) = oneshot::channel();
+        let routes = Arc::clone(&self);
+        let name = name.to_owned();
+        self.group.spawn_until_stopped("user-revocation", async move {
+            let revoked = routes.coordinator.revoke(&name, None).await;
+            let is_revoked = revoked.is_ok();
+            stored.send(revoked).ok();
+            if is_revoked && let Err(Err(status)) = finished.send(routes.finish_revocation(&name, was_revoked).await) {
+                tracing::warn!(error = status.message, "a revoked user's bindings are not deleted");
+            }
+        });
+
+        let stopped = |_| Status::service_unavailable("the server is stopping; run this command again");
+        is_stored.await.map_err(stopped)??;
+        if own_connection.is_none() {
+            return outcome.await.map_err(stopped)?;
+        }
+
+        let own = Revocation { was_administrator: true, ..Revocation::default() };
+        match clock::timeout(deadline.saturating_duration_since(clock::now()), outcome).await {
+            Ok(outcome) => Ok(Revocation { unconfirmed: outcome.map_err(stopped)??.unconfirmed, ..own }),
+            Err(_) => Ok(Revocation { is_unfinished: true, ..own }),
+        }
+    }
+
+    async fn finish_revocation(&self, name: &str, was_revoked: bool) -> Result<Revocation, Status> {
+        let (unconfirmed, unbound) =
+            tokio::join!(self.coordinator.confirm_revocations(), self.unbind(name, was_revoked));
+        Ok(Revocation { unconfirmed, ..unbound.map_err(|status| revocation::unfinished(name, &status))? })
+    }
+
+    async fn unbind(&self, name: &str, was_revoked: bool) -> Result<Revocation, Status> {
+        let bound = self.bound_users().await;
+        let user = UserInfo { name: name.to_owned(), ..UserInfo::default() };
+        let was_administrator = self.require(&user, "*", "*", "*", "").is_ok();
+
+        for binding in self.bindings().await?.iter().filter(|binding| binding["subjects"][0]["name"] == name) {
+            let collection = bindings_path(binding["metadata"]["namespace"].as_str());
+            let binding = segment(binding["metadata"]["name"].as_str().unwrap_or_default());
+            self.coordinator.ensure_deleted(&format!("{collection}/{binding}")).await?;
+        }
+        Ok(Revocation { was_administrator, ..assess(name, &bound?, was_revoked) })
     }
 
     pub(super) async fn list_users(&self) -> Result<Vec<UserEntry>, Status> {
@@ -159,9 +206,9 @@ fn assess(name: &str, bound: &BTreeSet<String>, was_revoked: bool) -> Revocation
         let (user, name) = (user.to_lowercase(), name.to_lowercase());
         user == name || (!was_revoked && is_near(&user, &name))
     };
-    let revocable = bound.iter().filter(|user| check_name(user).is_ok());
+    let revocable = bound.iter().filter(|user| !user.starts_with("system:"));
     let similar: Vec<String> = revocable.filter(is_similar).take(SIMILAR_USERS_SHOWN).cloned().collect();
-    Revocation { is_unknown: !was_revoked || !similar.is_empty(), similar }
+    Revocation { is_unknown: !was_revoked || !similar.is_empty(), similar, ..Revocation::default() }
 }
 
 /// Whether `name` is `user` with a typing error, or without its prefix or domain.
@@ -176,6 +223,26 @@ fn bindings_path(namespace: Option<&str>) -> String {
 
 fn timestamp(millis: u64) -> Option<Timestamp> {
     Timestamp::from_millisecond(i64::try_from(millis).ok()?).ok()
+}
+
+/// Any name that a certificate or an OIDC token may have, except those that another command revokes.
+fn check_revocable(name: &str) -> Result<(), Status> {
+    let command = if let Some(node) = name.strip_prefix(NODE_PREFIX) {
+        format!("pintle node remove {node}")
+    } else if let Some(server) = name.strip_prefix(CERTIFICATE_NAME_PREFIX) {
+        format!("pintle member remove {server}")
+    } else if let Some(id) = name.strip_prefix(bootstrap::USER_PREFIX) {
+        format!("pintle token revoke {id}")
+    } else if let Some((namespace, account)) = account_of(name) {
+        format!("kubectl -n {namespace} delete serviceaccount {account}")
+    } else if name.is_empty() || name.len() > MAX_REVOKED_NAME_BYTES || name.contains(char::is_control) {
+        return Err(Status::bad_request(format!(
+            "a user's name has 1 to {MAX_REVOKED_NAME_BYTES} bytes, and no control characters"
+        )));
+    } else {
+        return Ok(());
+    };
+    Err(Status::bad_request(format!("{name:?} is not a user; revoke it with `{command}`")))
 }
 
 /// Servers, nodes and controllers have names that begin with `system:`.

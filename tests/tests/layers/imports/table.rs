@@ -56,7 +56,7 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
     ),
     (
         "apiserver",
-        "limits isolation memory skew config_file types fair_queue cpu_queue protocol webhook hooks
+        "limits isolation memory skew lru config_file types fair_queue cpu_queue protocol webhook hooks
          storage::keys storage::encryption storage::transaction storage::watch_cache storage::lister storage
          auth::audit auth::tokens auth::authz auth::authn auth
          config registry admission
@@ -132,7 +132,9 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
          coordinator record
          upgrade::rollout::limits upgrade::rollout::wire upgrade::rollout::machine upgrade::rollout::plan
          upgrade::rollout upgrade::plan upgrade
-         rotation::plan rotation::keys rotation::follower rotation::nodes rotation::objects rotation
+         rotation::plan rotation::backup_secret rotation::keys rotation::old_keys rotation::follower rotation::nodes
+         rotation::objects rotation::requests rotation
+         revocation
          membership::plan membership::changes membership::discovery membership::removal membership
          restore::plan restore::snapshot restore::replica restore::rotation restore::revocations restore::replay
          restore::lookup restore::newest_keys restore::recover restore::branch restore::takeover::plan restore::takeover
