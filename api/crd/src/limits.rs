@@ -29,3 +29,6 @@ pub const PATH_DEPTH_MAX: usize = 16;
 /// Most values that defaulting may add to one object. A list of empty items that each get a large default could
 /// otherwise grow without bound. Equal to the limit for a decoded object.
 pub const DEFAULT_VALUES_MAX: usize = pintle_api::limits::VALUES_MAX;
+
+/// Most bytes of names and strings that defaulting may add to one object: more than can be stored.
+pub(crate) const DEFAULT_BYTES_MAX: usize = 2 << 20;

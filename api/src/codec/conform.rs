@@ -86,7 +86,12 @@ impl Walk<'_> {
                 self.path.pop();
             }
         }
-        Ok(settle::object(message, head, members))
+
+        // The fields that settling adds count too, because `{}` in a list may get several.
+        let given = members.iter().flatten().count();
+        let object = settle::object(message, head, members);
+        self.values += object.len().saturating_sub(given);
+        Ok(object)
     }
 
     fn head_word(&self, message: &Message, key: &str, value: Value) -> Result<Option<String>, ConformError> {

@@ -11,7 +11,9 @@ mod conform;
 mod convert;
 mod envelope;
 mod frames;
+mod indentation;
 mod leaf;
+mod outline;
 mod raw;
 mod read;
 mod settle;
@@ -39,6 +41,8 @@ pub use convert::{from_storage, storage_kind, to_storage};
 pub use frames::{watch_frame_json, watch_frame_protobuf};
 pub(crate) use leaf::json_kind;
 pub use leaf::{parse_duration, parse_time};
+#[doc(hidden)]
+pub use outline::Outline;
 #[doc(hidden)]
 pub use raw::{RESERVED_KEY, parse_untrusted};
 pub use status::{complete_status, has_mandatory_status};
@@ -426,15 +430,21 @@ pub fn encode_json(value: &Value) -> Bytes {
     serde_json::to_vec(value).unwrap_or_default().into()
 }
 
-/// Indented JSON with a line end (`?pretty=true`).
+/// Indented JSON with a line end (`?pretty=true`). It is compact if indentation would multiply its size.
 pub fn encode_json_pretty(value: &Value) -> Bytes {
-    let mut text = serde_json::to_vec_pretty(value).unwrap_or_default();
+    let text =
+        if indentation::is_affordable(value) { serde_json::to_vec_pretty(value) } else { serde_json::to_vec(value) };
+    let mut text = text.unwrap_or_default();
     text.push(b'\n');
     text.into()
 }
 
-/// YAML with sorted keys, as upstream writes it.
+/// YAML with sorted keys, as upstream writes it. If indentation would multiply its size, it is compact JSON, which
+/// YAML parsers read too.
 pub fn encode_yaml(value: &Value) -> Bytes {
+    if !indentation::is_affordable(value) {
+        return encode_json(value);
+    }
     let mut sorted = value.clone();
     sorted.sort_all_objects();
     serde_saphyr::to_string(&sorted).unwrap_or_default().into_bytes().into()

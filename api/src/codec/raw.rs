@@ -88,7 +88,13 @@ fn read_yaml(body: &[u8], notes: Notes) -> Result<Raw, ParseError> {
     let options = serde_saphyr::options! {
         budget: serde_saphyr::budget! {
             max_depth: limits::DEPTH_MAX,
-            max_nodes: limits::VALUES_MAX,
+            // The parser also counts keys, and the ends of lists and objects. `Notes` enforces the exact limit.
+            max_nodes: 2 * limits::VALUES_MAX + 2,
+            max_events: 4 * limits::VALUES_MAX,
+            // Aliases may not expand to more text than a body can have.
+            max_total_scalar_bytes: limits::BODY_BYTES_MAX,
+            // This heuristic would refuse 100 aliases of one anchor.
+            enforce_alias_anchor_ratio: false,
             max_aliases: limits::YAML_ALIASES_MAX,
             max_anchors: limits::YAML_ALIASES_MAX,
         },

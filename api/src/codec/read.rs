@@ -43,7 +43,12 @@ impl Walk<'_> {
                 map.sort_keys();
             }
         }
-        Ok(settle::object(message, head, members))
+
+        // The values of the result count: protobuf carries empty fields that it omits, and may lack some that it has.
+        let read = members.iter().flatten().count();
+        let object = settle::object(message, head, members);
+        *self.values = (*self.values + object.len()).saturating_sub(read);
+        Ok(object)
     }
 
     /// Fills `members`; those of `message` start at `base`.
@@ -170,7 +175,8 @@ impl Walk<'_> {
             }
             Some(raw) => {
                 let tree = raw::json(raw).map_err(|e| error(e.to_string()))?;
-                *self.values += raw.len() / 8;
+                // The outermost value has been counted.
+                *self.values += super::Outline::of(raw).values - 1;
                 Ok(Some(tree.value))
             }
         }
@@ -185,7 +191,8 @@ impl Walk<'_> {
                 (Shape::JsonSchemaOrBool, 1, Scalar::Varint(v), _) => allows = v != 0,
                 (Shape::JsonSchemaOrBool, 2, Scalar::Bytes(b), Some(schema))
                 | (Shape::JsonSchemaOrArray | Shape::JsonSchemaOrStrings, 1, Scalar::Bytes(b), Some(schema)) => {
-                    object = Some(self.deeper()?.object(schema, b, Head::default())?);
+                    // The wrapper is no level in JSON, and whatever JSON can hold must decode here too.
+                    object = Some(self.object(schema, b, Head::default())?);
                 }
                 (Shape::JsonSchemaOrArray, 2, Scalar::Bytes(b), Some(schema)) => {
                     list.push(Value::Object(self.deeper()?.object(schema, b, Head::default())?));

@@ -204,6 +204,7 @@ fn wrong_type(got: &Value, position: &str, wanted: &str) -> PatchError {
 struct Work {
     shifted: usize,
     copied: usize,
+    copied_values: usize,
 }
 
 impl Work {
@@ -224,6 +225,12 @@ impl Work {
                 self.copied,
                 limits::JSON_PATCH_COPY_BYTES
             )));
+        }
+
+        // A value takes far more memory than its text.
+        self.copied_values += count_values(value);
+        if self.copied_values > limits::VALUES_MAX {
+            return Err(refused(format!("the patch copies more than {} values", limits::VALUES_MAX)));
         }
         Ok(())
     }

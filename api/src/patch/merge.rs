@@ -23,12 +23,13 @@ fn apply(target: &mut Value, patch: &Value) {
         *target = Value::Object(Object::new());
     }
     let Value::Object(target) = target else { return };
-    for (key, value) in patch {
-        if value.is_null() {
-            target.shift_remove(key);
-        } else {
-            apply(target.entry(key.clone()).or_insert(Value::Null), value);
-        }
+
+    // One pass, because each single removal would shift all later members.
+    if patch.values().any(Value::is_null) {
+        target.retain(|key, _| !patch.get(key).is_some_and(Value::is_null));
+    }
+    for (key, value) in patch.iter().filter(|(_, value)| !value.is_null()) {
+        apply(target.entry(key.clone()).or_insert(Value::Null), value);
     }
 }
 

@@ -9,6 +9,7 @@ use std::collections::HashSet;
 use serde_json::Value;
 
 use super::{PatchError, go_map, kind_of, malformed, order};
+use crate::limits::BODY_BYTES_MAX;
 use crate::schema::{Field, Message};
 use crate::tree::Object;
 
@@ -26,7 +27,25 @@ pub fn strategic(document: Value, patch: &Value, schema: Schema) -> Result<Value
         Value::Object(document) => document,
         _ => Object::new(),
     };
-    merge_map(document, patch, schema).map(Value::Object)
+    merge_map(document, patch, schema, &mut Repeats::default()).map(Value::Object)
+}
+
+/// The size of the list elements that are merged again because the patch repeats their merge key. Without a bound, a
+/// patch could have one large element merged a hundred thousand times.
+#[derive(Default)]
+struct Repeats {
+    bytes: usize,
+}
+
+impl Repeats {
+    fn charge(&mut self, element: &Value, merge_key: &str) -> Result<(), PatchError> {
+        self.bytes += element.to_string().len();
+        if self.bytes > BODY_BYTES_MAX {
+            let message = format!("too many list elements of the patch have the same {merge_key}; combine them");
+            return Err(PatchError::Unprocessable(message));
+        }
+        Ok(())
+    }
 }
 
 /// How one list or map field merges.
@@ -55,7 +74,12 @@ fn inner(field: &Field) -> Schema {
     field.message()
 }
 
-fn merge_map(mut original: Object, mut patch: Object, schema: Schema) -> Result<Object, PatchError> {
+fn merge_map(
+    mut original: Object,
+    mut patch: Object,
+    schema: Schema,
+    repeats: &mut Repeats,
+) -> Result<Object, PatchError> {
     if let Some(directive) = patch.shift_remove(PATCH) {
         return match directive.as_str() {
             Some("replace") => {
@@ -67,10 +91,20 @@ fn merge_map(mut original: Object, mut patch: Object, schema: Schema) -> Result<
         };
     }
     retain_keys(&mut original, &mut patch)?;
-    set_element_orders(&mut original, &mut patch, schema)?;
+    set_element_orders(&mut original, &mut patch, schema, repeats)?;
     delete_from_lists(&mut original, &mut patch)?;
+
+    let mut removed = HashSet::new();
     for (key, value) in patch {
-        merge_field(&mut original, key, value, schema)?;
+        let old = original.get_mut(&key).map(Value::take);
+        match merge_field(old, &key, value, schema, repeats)? {
+            Some(merged) => _ = original.insert(key, merged),
+            None => _ = removed.insert(key),
+        }
+    }
+    // One pass, because each single removal would shift all later members.
+    if !removed.is_empty() {
+        original.retain(|key, _| !removed.contains(key));
     }
     Ok(original)
 }
@@ -80,31 +114,26 @@ fn unknown_directive(directive: &Value, patch: &Object) -> PatchError {
     malformed(format!("unknown patch type: {directive} in map: {}", go_map(patch)))
 }
 
-fn merge_field(original: &mut Object, key: String, value: Value, schema: Schema) -> Result<(), PatchError> {
-    if value.is_null() {
-        original.shift_remove(&key);
-        return Ok(());
-    }
-    let rule = Rule::of(schema, &key);
-    let merged = match (original.get_mut(&key).map(Value::take), value) {
-        (Some(Value::Object(old)), Value::Object(new)) if !schema.is_some_and(|owner| is_replaced(owner, &key)) => {
-            Value::Object(merge_map(old, new, rule.inner)?)
+/// The new value of the field `key`, or `None` if the patch removes it.
+fn merge_field(
+    old: Option<Value>,
+    key: &str,
+    value: Value,
+    schema: Schema,
+    repeats: &mut Repeats,
+) -> Result<Option<Value>, PatchError> {
+    let rule = Rule::of(schema, key);
+    Ok(match (old, value) {
+        (_, Value::Null) => None,
+        (Some(Value::Object(old)), Value::Object(new)) if !schema.is_some_and(|owner| is_replaced(owner, key)) => {
+            Some(Value::Object(merge_map(old, new, rule.inner, repeats)?))
         }
-        (Some(Value::Array(old)), Value::Array(new)) if rule.merge => Value::Array(merge_list(old, new, &key, rule)?),
-        (_, Value::Array(new)) if !rule.merge => Value::Array(new),
-        (_, mut new) => {
-            strip_nulls(&mut new);
-            match without_directives(new) {
-                Some(new) => new,
-                None => {
-                    original.shift_remove(&key);
-                    return Ok(());
-                }
-            }
+        (Some(Value::Array(old)), Value::Array(new)) if rule.merge => {
+            Some(Value::Array(merge_list(old, new, key, rule, repeats)?))
         }
-    };
-    original.insert(key, merged);
-    Ok(())
+        (_, Value::Array(new)) if !rule.merge => Some(Value::Array(new)),
+        (_, new) => stripped(new),
+    })
 }
 
 /// Drops every field of `original` that `$retainKeys` does not name; the patch may set only named ones.
@@ -124,10 +153,15 @@ fn retain_keys(original: &mut Object, patch: &mut Object) -> Result<(), PatchErr
 }
 
 /// Carries out `$setElementOrder/x` together with the patch of list `x`.
-fn set_element_orders(original: &mut Object, patch: &mut Object, schema: Schema) -> Result<(), PatchError> {
+fn set_element_orders(
+    original: &mut Object,
+    patch: &mut Object,
+    schema: Schema,
+    repeats: &mut Repeats,
+) -> Result<(), PatchError> {
     let orders: Vec<String> = patch.keys().filter(|key| key.starts_with(SET_ORDER)).cloned().collect();
     for directive in orders {
-        let Some(patch_order) = patch.shift_remove(&directive) else { continue };
+        let Some(patch_order) = patch.swap_remove(&directive) else { continue };
         let Value::Array(patch_order) = patch_order else {
             return Err(malformed(format!("expected a list, but received a {}", kind_of(&patch_order))));
         };
@@ -143,7 +177,7 @@ fn set_element_orders(original: &mut Object, patch: &mut Object, schema: Schema)
             (None, None) => continue,
             (Some(old), None) => old,
             (None, Some(new)) => new.into_iter().filter_map(stripped).collect(),
-            (Some(old), Some(new)) if rule.merge => merge_list(old, new, name, rule)?,
+            (Some(old), Some(new)) if rule.merge => merge_list(old, new, name, rule, repeats)?,
             (Some(_), Some(new)) => new,
         };
         if let Some(element) = merged.iter().find(|item| !rule.key.is_empty() && item.get(rule.key).is_none()) {
@@ -157,7 +191,7 @@ fn set_element_orders(original: &mut Object, patch: &mut Object, schema: Schema)
 fn take_list(object: &mut Object, name: &str) -> Result<Option<Vec<Value>>, PatchError> {
     match object.get(name) {
         None | Some(Value::Null) => Ok(None),
-        Some(Value::Array(_)) => match object.shift_remove(name) {
+        Some(Value::Array(_)) => match object.swap_remove(name) {
             Some(Value::Array(items)) => Ok(Some(items)),
             _ => Ok(None),
         },
@@ -183,7 +217,7 @@ fn check_order(patch: &[Value], patch_order: &[Value], key: &str) -> Result<(), 
 fn delete_from_lists(original: &mut Object, patch: &mut Object) -> Result<(), PatchError> {
     let deletions: Vec<String> = patch.keys().filter(|key| key.starts_with(DELETE_FROM)).cloned().collect();
     for directive in deletions {
-        let Some(Value::Array(gone)) = patch.shift_remove(&directive) else {
+        let Some(Value::Array(gone)) = patch.swap_remove(&directive) else {
             return Err(malformed("invalid patch format of primitive list"));
         };
         let gone = order::positions(&gone, "");
@@ -194,7 +228,13 @@ fn delete_from_lists(original: &mut Object, patch: &mut Object) -> Result<(), Pa
     Ok(())
 }
 
-fn merge_list(old: Vec<Value>, new: Vec<Value>, name: &str, rule: Rule) -> Result<Vec<Value>, PatchError> {
+fn merge_list(
+    old: Vec<Value>,
+    new: Vec<Value>,
+    name: &str,
+    rule: Rule,
+    repeats: &mut Repeats,
+) -> Result<Vec<Value>, PatchError> {
     if old.is_empty() && new.is_empty() {
         return Ok(old);
     }
@@ -209,7 +249,7 @@ fn merge_list(old: Vec<Value>, new: Vec<Value>, name: &str, rule: Rule) -> Resul
         return Err(malformed(format!("cannot merge lists without merge key for {name}")));
     }
     let (old, new) = special_elements(old, new, rule.key)?;
-    let merged = merge_elements(old.clone(), &new, rule)?;
+    let merged = merge_elements(old.clone(), &new, rule, repeats)?;
     Ok(order::normalize(merged, &new, &old, rule.key))
 }
 
@@ -238,20 +278,30 @@ fn special_elements(mut old: Vec<Value>, new: Vec<Value>, key: &str) -> Result<(
     Ok((old, plain))
 }
 
-fn merge_elements(mut old: Vec<Value>, new: &[Value], rule: Rule) -> Result<Vec<Value>, PatchError> {
+fn merge_elements(
+    mut old: Vec<Value>,
+    new: &[Value],
+    rule: Rule,
+    repeats: &mut Repeats,
+) -> Result<Vec<Value>, PatchError> {
     if let Some(element) = old.iter().find(|item| item.get(rule.key).is_none()) {
         return Err(no_merge_key(element, rule.key));
     }
     let mut positions = order::positions(&old, rule.key);
+    let mut seen = HashSet::new();
     for item in new {
         let identity = order::identity(item, rule.key).ok_or_else(|| no_merge_key(item, rule.key))?;
         let Value::Object(element) = item.clone() else { continue };
+        let is_repeated = !seen.insert(identity.clone());
         match positions.get(&identity).copied() {
             Some(at) => {
+                if is_repeated {
+                    repeats.charge(&old[at], rule.key)?;
+                }
                 let Value::Object(present) = old[at].take() else {
                     return Err(malformed(format!("value for key {at} is not a map")));
                 };
-                old[at] = Value::Object(merge_map(present, element, rule.inner)?);
+                old[at] = Value::Object(merge_map(present, element, rule.inner, repeats)?);
             }
             None => {
                 positions.insert(identity, old.len());

@@ -1,6 +1,7 @@
 //! Pods: the QoS class, the fields that are derived on creation, and the restricted writes that their subresources allow.
 
-use std::collections::{HashMap, VecDeque};
+use std::cell::Cell;
+use std::collections::{HashMap, HashSet, VecDeque};
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -81,13 +82,23 @@ pub(super) fn merge_label_keys(pod: &mut Value) {
         return;
     }
     let labels = pod["metadata"]["labels"].clone();
+    let added_bytes = Cell::new(0);
     let merge = |term: &mut Value| {
+        if !term["labelSelector"].is_object() {
+            return;
+        }
         let mut added = Vec::new();
         for (list, operator) in [("/matchLabelKeys", "In"), ("/mismatchLabelKeys", "NotIn")] {
-            let keys = tree::list(term, list).iter().filter_map(Value::as_str);
-            added.extend(
-                keys.filter_map(|key| Some(json!({"key": key, "operator": operator, "values": [labels.get(key)?]}))),
-            );
+            for key in tree::list(term, list).iter().filter_map(Value::as_str) {
+                // Each key copies a label that is not validated yet. By now the pod is too large to be stored.
+                if added_bytes.get() > crate::limits::BODY_BYTES_MAX {
+                    break;
+                }
+                let Some(value) = labels.get(key) else { continue };
+                let expression = json!({"key": key, "operator": operator, "values": [value]});
+                added_bytes.set(added_bytes.get() + expression.to_string().len());
+                added.push(expression);
+            }
         }
         if let Some(selector) = term.get_mut("labelSelector").filter(|_| !added.is_empty()) {
             let expressions = [tree::list(selector, "/matchExpressions"), &added].concat();
@@ -116,9 +127,14 @@ pub fn apparmor_fields(pod: &mut Value) -> Vec<String> {
     }
     let (metadata, inherited) =
         (json!({"metadata": pod["metadata"]}), pod["spec"]["securityContext"]["appArmorProfile"].clone());
+    let mut seen = HashSet::new();
     for list in ["/spec/containers", "/spec/initContainers"] {
         for container in tree::list_mut(pod, list) {
             let key = format!("{APPARMOR_PREFIX}{}", tree::text(container, "/name"));
+            // Validation refuses a repeated name. Until then, each repetition would copy the annotation.
+            if !seen.insert(key.clone()) {
+                continue;
+            }
             let profile = match Meta::of(&metadata).annotation(&key).unwrap_or_default() {
                 "unconfined" => json!({"type": "Unconfined"}),
                 "runtime/default" => json!({"type": "RuntimeDefault"}),

@@ -170,7 +170,10 @@ fn mount_token(spec: &mut Value) {
 }
 
 fn is_token_volume(volume: &Value) -> bool {
-    text(volume, "/name").starts_with(VOLUME_PREFIX)
+    let name = text(volume, "/name");
+    // The name is copied into every container, before validation refuses a longer one.
+    name.len() <= pintle_api::names::LABEL_MAX
+        && name.starts_with(VOLUME_PREFIX)
         && items(volume, "/projected/sources").any(|source| source.get("serviceAccountToken").is_some())
 }
 

@@ -83,7 +83,7 @@ impl Form {
     fn text(&self, value: &Value) -> Bytes {
         match (self.accepted.format, self.accepted.pretty) {
             (Format::Yaml, _) => codec::encode_yaml(value),
-            (_, true) => line(serde_json::to_vec_pretty(value).unwrap_or_default()),
+            (_, true) => codec::encode_json_pretty(value),
             (_, false) => line(serde_json::to_vec(value).unwrap_or_default()),
         }
     }

@@ -3,22 +3,23 @@
 use serde_json::Value;
 
 use super::node::Node;
-use crate::limits::DEFAULT_VALUES_MAX;
+use crate::limits::{DEFAULT_BYTES_MAX, DEFAULT_VALUES_MAX};
 
 /// The defaults would make the object too large, so some were not applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the defaults of the object have more than {DEFAULT_VALUES_MAX} values")]
+#[error("the defaults of the object have more than {DEFAULT_VALUES_MAX} values or {DEFAULT_BYTES_MAX} bytes")]
 pub struct TooManyDefaults;
 
-/// Applies defaults and counts the values that it adds.
+/// Applies defaults and counts the values and bytes that it adds.
 pub(super) struct Filler {
-    remaining: usize,
+    values_left: usize,
+    bytes_left: usize,
 }
 
 impl Filler {
     /// Defaults fields that are missing, or null but not nullable. Default values are defaulted in turn.
     pub fn run(value: &mut Value, node: &Node) -> Result<(), TooManyDefaults> {
-        Self { remaining: DEFAULT_VALUES_MAX }.apply(value, node)
+        Self { values_left: DEFAULT_VALUES_MAX, bytes_left: DEFAULT_BYTES_MAX }.apply(value, node)
     }
 
     fn apply(&mut self, value: &mut Value, node: &Node) -> Result<(), TooManyDefaults> {
@@ -30,6 +31,7 @@ impl Filler {
                 for (name, property) in &node.properties {
                     let Some(default) = property.default_value() else { continue };
                     if fields.get(&**name).is_none_or(|value| value.is_null() && !property.nullable) {
+                        self.charge_text(name)?;
                         fields.insert(name.to_string(), self.copy(default)?);
                     }
                 }
@@ -59,8 +61,26 @@ impl Filler {
     }
 
     fn copy(&mut self, default: &Value) -> Result<Value, TooManyDefaults> {
-        self.remaining = self.remaining.checked_sub(count(default)).ok_or(TooManyDefaults)?;
+        self.charge(default)?;
         Ok(default.clone())
+    }
+
+    fn charge(&mut self, value: &Value) -> Result<(), TooManyDefaults> {
+        self.values_left = self.values_left.checked_sub(1).ok_or(TooManyDefaults)?;
+        match value {
+            Value::String(text) => self.charge_text(text),
+            Value::Array(items) => items.iter().try_for_each(|item| self.charge(item)),
+            Value::Object(fields) => fields.iter().try_for_each(|(name, field)| {
+                self.charge_text(name)?;
+                self.charge(field)
+            }),
+            _ => Ok(()),
+        }
+    }
+
+    fn charge_text(&mut self, text: &str) -> Result<(), TooManyDefaults> {
+        self.bytes_left = self.bytes_left.checked_sub(text.len()).ok_or(TooManyDefaults)?;
+        Ok(())
     }
 }
 
@@ -88,13 +108,5 @@ pub(super) fn is_filled(value: &Value, node: &Node, left_out: Option<&str>) -> b
         }
         Value::Array(items) => items.iter().all(|item| is_complete(item, node.items.as_deref())),
         _ => true,
-    }
-}
-
-fn count(value: &Value) -> usize {
-    1 + match value {
-        Value::Array(items) => items.iter().map(count).sum(),
-        Value::Object(fields) => fields.values().map(count).sum(),
-        _ => 0,
     }
 }
