@@ -35,12 +35,19 @@ pub(crate) const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const SEND_PIECE_BYTES: usize = 256 * 1024;
 /// Bytes that wait in the kernel for one connection. Its default is megabytes, which no budget would see.
 pub(crate) const SOCKET_UNSENT_BYTES: u32 = 128 * 1024;
-/// Largest stored object. etcd's default request limit, which clients know as the object limit.
+/// Largest stored object, as JSON before encryption. etcd's default request limit, which clients know as the object
+/// limit.
 pub const OBJECT_BYTES: usize = 1536 * 1024;
+/// Most members and elements of a stored object. It is below the limit for request bodies, so that whatever is stored
+/// can be updated and patched.
+pub(crate) const OBJECT_VALUES: usize = 390_000;
+/// Further bytes and values for a terminating object, whose last status and conditions must still fit.
+pub(crate) const TERMINATING_BYTES: usize = 64 * 1024;
+pub(crate) const TERMINATING_VALUES: usize = 5_000;
 /// Deepest nesting of a stored object, including its `managedFields`. JSON decoders stop at 127 levels, and lists,
 /// tables, watch events and reviews put up to four around an object.
 pub(crate) const OBJECT_DEPTH: usize = 120;
-/// Longest path and query together; longer ones cannot name anything we serve.
+/// Longest path; longer ones cannot name anything we serve. The query counts towards [`HEADER_BYTES`].
 pub const URI_BYTES: usize = 16 * 1024;
 /// Most header bytes of one request (HTTP/1 buffer, HTTP/2 header list).
 pub const HEADER_BYTES: u32 = 64 * 1024;

@@ -88,30 +88,35 @@ fn operations(request: &TxnRequest, budget: usize) -> Result<(), StoreError> {
 #[derive(Default)]
 struct Footprint {
     puts: BTreeSet<Bytes>,
-    deletes: Vec<Interval>,
+    /// Apart from the ranges, so that thousands of them are not each compared with every put.
+    deleted_keys: BTreeSet<Bytes>,
+    deleted_ranges: Vec<Interval>,
 }
 
 impl Footprint {
     fn deletes(&self, key: &[u8]) -> bool {
-        self.deletes.iter().any(|interval| interval.contains(key))
+        self.deleted_keys.contains(key) || self.deleted_ranges.iter().any(|interval| interval.contains(key))
     }
 
     /// Adds the keys of another operation of the same branch. Rejects a key that is put twice, or put and deleted.
     fn add(&mut self, other: Self) -> Result<(), StoreError> {
         let clash = other.puts.iter().any(|key| self.puts.contains(key) || self.deletes(key))
-            || self.puts.iter().any(|key| other.deletes(key));
+            || other.deleted_keys.iter().any(|key| self.puts.contains(key))
+            || other.deleted_ranges.iter().any(|range| self.puts.iter().any(|key| range.contains(key)));
         if clash {
             return Err(StoreError::DuplicateKey);
         }
         self.puts.extend(other.puts);
-        self.deletes.extend(other.deletes);
+        self.deleted_keys.extend(other.deleted_keys);
+        self.deleted_ranges.extend(other.deleted_ranges);
         Ok(())
     }
 
     /// Adds the keys of the other branch; only one of both is taken.
     fn or(mut self, other: Self) -> Self {
         self.puts.extend(other.puts);
-        self.deletes.extend(other.deletes);
+        self.deleted_keys.extend(other.deleted_keys);
+        self.deleted_ranges.extend(other.deleted_ranges);
         self
     }
 }
@@ -121,11 +126,12 @@ fn branch(operations: &[RequestOp]) -> Result<Footprint, StoreError> {
     for operation in operations {
         let one = match &operation.request {
             Some(Request::RequestPut(put)) => {
-                Footprint { puts: BTreeSet::from([put.key.clone()]), deletes: Vec::new() }
+                Footprint { puts: BTreeSet::from([put.key.clone()]), ..Footprint::default() }
             }
-            Some(Request::RequestDeleteRange(delete)) => {
-                Footprint { puts: BTreeSet::new(), deletes: vec![Interval::new(&delete.key, &delete.range_end)] }
-            }
+            Some(Request::RequestDeleteRange(delete)) => match Interval::new(&delete.key, &delete.range_end) {
+                Interval::Key(key) => Footprint { deleted_keys: BTreeSet::from([key]), ..Footprint::default() },
+                range => Footprint { deleted_ranges: vec![range], ..Footprint::default() },
+            },
             Some(Request::RequestTxn(nested)) => branch(&nested.success)?.or(branch(&nested.failure)?),
             Some(Request::RequestRange(_)) | None => continue,
         };

@@ -16,6 +16,9 @@ pub const fn gateway_bytes(request_bytes: usize) -> usize {
 }
 /// Operations in one branch of a transaction: etcd's default.
 pub const TXN_OPERATIONS: usize = 128;
+/// Largest transaction of the API server: the largest object in encrypted form, with the node ports that it allocates
+/// and the quotas that it is charged to. This also bounds the number of its operations.
+pub(crate) const OBJECT_TXN_BYTES: usize = 4 << 20;
 /// Learners of a cluster. Each costs the leader a copy of everything it writes.
 pub const LEARNERS: usize = 8;
 /// Peer URLs of one member.

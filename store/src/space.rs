@@ -41,7 +41,7 @@ impl Store {
             return Ok(());
         }
         // The cost comes from a request that is not yet known to be valid, and a stranger must not raise the alarm.
-        let may_raise = cost <= self.options().request_bytes && self.permitted(|_| Ok(())).is_ok();
+        let may_raise = cost <= self.request_bytes() && self.permitted(|_| Ok(())).is_ok();
         if may_raise && !self.has_space_alarm() {
             // Boxed, or the future of every write would have room for a second proposal.
             match Box::pin(self.set_space_alarm(true)).await {

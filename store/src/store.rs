@@ -37,6 +37,8 @@ pub struct Store {
     actor: Actor,
     /// The client's connection.
     peer: Option<Peer>,
+    /// Whether [`limits::OBJECT_TXN_BYTES`] applies instead of the limits for etcd's clients.
+    writes_objects: bool,
 }
 
 impl Store {
@@ -48,12 +50,26 @@ impl Store {
 
     /// A handle with the identity of the member itself.
     pub(crate) fn own(shared: Arc<Shared>) -> Self {
-        Self { shared, actor: Actor::Member, peer: None }
+        Self { shared, actor: Actor::Member, peer: None, writes_objects: false }
     }
 
     /// A handle with the identity of a client.
     pub(crate) fn acting_for(&self, actor: Actor, peer: Option<Peer>) -> Self {
-        Self { shared: Arc::clone(&self.shared), actor, peer }
+        Self { shared: Arc::clone(&self.shared), actor, peer, writes_objects: false }
+    }
+
+    /// Internal. The handle with which the API server writes objects. It has limits of its own for them, and what
+    /// passes those must not fail here because of keys, encryption or allocations.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_objects(self) -> Self {
+        Self { writes_objects: true, ..self }
+    }
+
+    /// The largest command that this handle may propose.
+    pub(crate) fn request_bytes(&self) -> usize {
+        let configured = self.shared.options.request_bytes;
+        if self.writes_objects { configured.max(limits::OBJECT_TXN_BYTES) } else { configured }
     }
 
     pub(crate) fn metrics(&self) -> &Metrics {
@@ -119,7 +135,8 @@ impl Store {
 
     /// Compares and writes atomically. With a fence, the write is rejected in any other term (I9).
     pub async fn txn(&self, request: TxnRequest, fence: Option<u64>) -> Result<TxnResponse, StoreError> {
-        check::txn(&request, self.shared.options.txn_operations)?;
+        let operations = if self.writes_objects { usize::MAX } else { self.shared.options.txn_operations };
+        check::txn(&request, operations)?;
         self.metrics().counters.txns.inc();
         if apply::is_read_only(&request) {
             return self.read_txn(request).await;
@@ -320,7 +337,7 @@ impl Store {
         let is_limited = !matches!(operation, Operation::Import(_));
 
         let command = Command { fence, caller, operation: Some(operation) }.into_bytes();
-        if is_limited && command.len() > self.shared.options.request_bytes {
+        if is_limited && command.len() > self.request_bytes() {
             return Err(StoreError::TooLarge);
         }
 

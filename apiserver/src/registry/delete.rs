@@ -170,7 +170,8 @@ impl Registry {
             Step::Nothing => return Ok(Ok(Deleted::Pending(Arc::clone(old)))),
             Step::Remove => None,
             Step::Mark(tree) => {
-                match Encoded::of(&tree, &managers, Some(old)).and_then(|new| new.draft(old.slot, &old.key, &tree)) {
+                match Encoded::for_deletion(&tree, &managers, old).and_then(|new| new.draft(old.slot, &old.key, &tree))
+                {
                     Ok(draft) => Some(draft),
                     Err(status) => return Ok(Err(status)),
                 }
@@ -185,7 +186,8 @@ impl Registry {
             let key = Bytes::from(keys::store_key(kind, namespace, name));
             let value = marked.as_ref().map(|draft| draft.value());
             let write = Write { key, expected: old.revision, value, lease: 0, extra: &extra, fence: options.fence };
-            revision = self.storage().write(write).await?;
+            let change = || (Action::Delete, Arc::clone(old));
+            revision = self.record_if_unconfirmed((kind, ""), options, change, self.storage().write(write)).await?;
             self.record((kind, ""), Action::Delete, old, options);
         }
         Ok(match marked {

@@ -19,6 +19,7 @@ use pintle_api::{codec, defaults, validate, warnings};
 use serde_json::Value;
 
 use super::create::Origin;
+use super::finish::Encoded;
 use super::history::Action;
 use super::managed_fields::{self, Changed, Managers, Writer};
 use super::{
@@ -301,8 +302,10 @@ impl Registry {
             Ok(object) => object,
             Err(status) => return Ok(Err(status)),
         };
-        let encoded =
-            stored_slot(kind).and_then(|_| managed_fields::stored(&object, &review.managers, *applied, Some(old)));
+        let encoded = stored_slot(kind).and_then(|_| match outcome {
+            Outcome::Delete => Encoded::for_deletion(&object, &review.managers, old),
+            Outcome::Put | Outcome::Same => managed_fields::stored(&object, &review.managers, *applied, Some(old)),
+        });
         let draft = match encoded.and_then(|encoded| encoded.draft(old.slot, &old.key, &object)) {
             Ok(draft) => draft,
             Err(status) => return Ok(Err(status)),
@@ -326,7 +329,9 @@ impl Registry {
             extra: &extra,
             fence: options.fence,
         };
-        let written = self.write_draft(write, &draft).await?;
+        let change = || (Action::Update { before: Arc::clone(old) }, draft.at(old.revision));
+        let write = self.write_draft(write, &draft);
+        let written = self.record_if_unconfirmed((kind, review.subresource), options, change, write).await?;
         review.written(written.revision);
         Ok(Ok(written))
     }

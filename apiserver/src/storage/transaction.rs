@@ -68,7 +68,7 @@ pub struct Write<'a> {
 
 impl Storage {
     pub fn new(store: Store, encryption: Encryption) -> Self {
-        Self { store, encryption, lease: Mutex::new(None) }
+        Self { store: store.for_objects(), encryption, lease: Mutex::new(None) }
     }
 
     /// Does the write and returns its revision.
@@ -188,7 +188,9 @@ pub fn status_of(error: &StoreError) -> Status {
         },
         StoreError::Compacted { .. } => Status::expired("The provided resource version is too old"),
         StoreError::FutureRevision => Status::timeout(error, 1),
-        StoreError::TooLarge => Status::too_large(limits::OBJECT_BYTES),
+        StoreError::TooLarge => {
+            Status::too_large_because("the object, its allocations and its ResourceQuotas do not fit into one write")
+        }
         StoreError::Overloaded => Status::too_many_requests(error.to_string(), 1),
         StoreError::NoLeader | StoreError::Stopped => Status::service_unavailable(error.to_string()),
         StoreError::Unknown | StoreError::ReadTimeout => Status::timeout(error, 0),

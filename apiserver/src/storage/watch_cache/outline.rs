@@ -1,78 +1,13 @@
-//! Finds what a JSON decoder would reject in valid JSON, without recursion and without building a tree.
+//! The depth of `managedFields`, which are kept as text apart from their object.
 
-use pintle_api::codec::RESERVED_KEY;
+pub(crate) use pintle_api::codec::Outline;
 
 use crate::limits;
 
 /// The levels around `managedFields`: the object and its `metadata`.
 const MANAGERS_LEVEL: usize = 2;
 
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Outline {
-    /// The deepest nesting of lists and objects.
-    pub depth: usize,
-    /// Whether a member is named [`RESERVED_KEY`], spelled as serde_json writes it.
-    pub has_reserved_key: bool,
-}
-
-impl Outline {
-    pub fn of(json: &[u8]) -> Self {
-        let mut outline = Self::default();
-        let mut depth = 0_usize;
-        let mut at = 0;
-
-        while let Some(byte) = json.get(at) {
-            match byte {
-                b'"' => {
-                    let start = at + 1;
-                    at = end_of_string(json, start);
-                    let is_key = json.get(at + 1) == Some(&b':');
-                    outline.has_reserved_key |= is_key && &json[start..at] == RESERVED_KEY.as_bytes();
-                }
-                b'{' | b'[' => {
-                    depth += 1;
-                    outline.depth = outline.depth.max(depth);
-                }
-                b'}' | b']' => depth = depth.saturating_sub(1),
-                _ => (),
-            }
-            at += 1;
-        }
-        outline
-    }
-}
-
 /// Whether these `managedFields` take their object beyond [`limits::OBJECT_DEPTH`].
 pub(crate) fn are_managers_too_deep(managers: &str) -> bool {
     MANAGERS_LEVEL + Outline::of(managers.as_bytes()).depth > limits::OBJECT_DEPTH
-}
-
-/// The offset of the closing quote, or one past the text if there is none.
-fn end_of_string(json: &[u8], mut at: usize) -> usize {
-    loop {
-        match json.get(at) {
-            Some(b'"') | None => return at,
-            Some(b'\\') => at += 2,
-            Some(_) => at += 1,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[track_caller]
-    fn check(json: &str, depth: usize, has_reserved_key: bool) {
-        assert_eq!(Outline::of(json.as_bytes()), Outline { depth, has_reserved_key });
-    }
-
-    #[test]
-    fn string_content_is_ignored() {
-        check(r#"{"a":[{}],"b":[]}"#, 3, false);
-        check(r#"{"a":"\"[[[\\","b":[]}"#, 2, false);
-        check(r#"{"a":"\"#, 1, false);
-        check(&format!(r#"{{"a":"{RESERVED_KEY}"}}"#), 1, false);
-        check(&format!(r#"{{"{RESERVED_KEY}":"1"}}"#), 1, true);
-    }
 }
