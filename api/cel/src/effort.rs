@@ -49,3 +49,15 @@ impl Effort {
         if self.comparisons > COMPARISONS_MAX { Err(Fault::Effort) } else { Ok(()) }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_and_comparisons_stop_exactly_at_their_limits() {
+        let mut effort = Effort::default();
+        assert_eq!([MEMORY_MAX - 1, 1, 1].map(|bytes| effort.build(bytes).is_ok()), [true, true, false]);
+        assert_eq!([COMPARISONS_MAX - 1, 1, 1].map(|values| effort.visit(values).is_ok()), [true, true, false]);
+    }
+}

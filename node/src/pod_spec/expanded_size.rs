@@ -129,4 +129,10 @@ mod tests {
             json!({ "env": vec![json!({ "name": "A", "valueFrom": { "configMapKeyRef": { "name": "m", "key": "BIG" } } }); 7] })
         ));
     }
+
+    #[test]
+    fn expansion_stops_exactly_at_its_limit() {
+        let mut sizes = Sizes { by_name: BTreeMap::new(), total: 0 };
+        assert_eq!([EXPANDED_BYTES - 1, 1, 1].map(|size| sizes.add(size).is_ok()), [true, true, false]);
+    }
 }

@@ -344,4 +344,14 @@ mod tests {
         assert_eq!(names, ["a", "x:1"]);
         assert_eq!((made.working_dir.as_str(), made.stdin, made.stdin_once, made.tty), ("/w", true, true, true));
     }
+
+    #[test]
+    fn containers_stop_exactly_at_their_limit() {
+        let fits = |count: usize| {
+            let pod = json!({"spec": {"containers": vec![json!({"name": "c"}); count]}});
+            !is_oversized(&serde_json::from_value(pod).expect("a pod"))
+        };
+        let limit = limits::CONTAINERS_PER_POD;
+        assert_eq!([limit - 1, limit, limit + 1].map(fits), [true, true, false]);
+    }
 }

@@ -369,4 +369,14 @@ mod tests {
         let specs = token_specs(&serde_json::from_value(volume).expect("volume"));
         assert_eq!(specs, [TokenSpec { audience: "vault".into(), seconds: 600 }]);
     }
+
+    #[test]
+    fn payload_stops_exactly_at_its_limit() {
+        let mut builder = PayloadBuilder::default();
+        let files = [("a", limits::PROJECTED_BYTES - 1), ("b", 1), ("c", 1)];
+        assert_eq!(
+            files.map(|(path, size)| builder.put(path, vec![0; size], 0o644, None).is_ok()),
+            [true, true, false]
+        );
+    }
 }

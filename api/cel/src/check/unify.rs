@@ -181,3 +181,14 @@ pub(super) fn is_less_specific(a: &Type, b: &Type) -> bool {
         _ => a == b,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unification_stops_exactly_at_its_limit() {
+        let mut unifier = Unifier { steps: CHECK_STEPS_MAX - 2, ..Unifier::default() };
+        assert_eq!([unifier.step(), unifier.step(), unifier.step()], [true, true, false]);
+    }
+}

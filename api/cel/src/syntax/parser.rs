@@ -537,3 +537,19 @@ impl<'a> Parser<'a> {
 fn is_value(token: Token) -> bool {
     !matches!(token, Token::Symbol(_) | Token::End | Token::Escaped)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_stop_exactly_at_their_limit() {
+        let issues = &mut Issues::default();
+        let lexemes = tokens("1", issues);
+        let ids = Id::try_from(NODES_MAX - 2).expect("an id");
+        let mut parser = Parser { lexemes, next: 0, nesting: 0, ids, options: Options::default(), issues };
+
+        let mut add_node = || parser.make(0, Kind::Literal(Literal::Null)).is_ok();
+        assert_eq!([add_node(), add_node(), add_node()], [true, true, false]);
+    }
+}

@@ -268,3 +268,24 @@ impl Counts<'_> {
         series.collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn series_points_and_label_bytes_stop_exactly_at_their_limits() {
+        let labels = Labels::from([("a".to_owned(), "b".to_owned())]);
+        // Adds the series with which the query reaches these totals.
+        let fits = |steps: usize, series: usize, bytes: usize| {
+            let taken = &mut LimitUsage { series: series - 1, bytes: bytes - bytes_of(&labels) };
+            let mut counts = Counts { steps, fold: Fold::Sum, taken, slots: BTreeMap::new(), trees: Vec::new() };
+            counts.slot(labels.clone()).is_ok()
+        };
+        let around = |limit: usize| [limit - 1, limit, limit + 1];
+
+        assert_eq!(around(SERIES).map(|series| fits(1, series, 1000)), [true, true, false]);
+        assert_eq!(around(POINTS / 1000).map(|series| fits(1000, series, 1000)), [true, true, false]);
+        assert_eq!(around(SERIES_BYTES).map(|bytes| fits(1, 1, bytes)), [true, true, false]);
+    }
+}

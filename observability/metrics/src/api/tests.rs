@@ -141,3 +141,14 @@ fn a_result_that_is_too_large_is_refused() {
     let target = format!("query_range?query={}&start=1700000000&end=1700011000&step=1", copies.join(" or "));
     fails(ask(&Memory::new(SERIES), &target, false), 422, "execution", "more than 32 MiB");
 }
+
+#[test]
+fn listings_and_responses_stop_exactly_at_their_limits() {
+    for (excess, fits) in [(-1, true), (0, true), (1, false)] {
+        let value = "x".repeat(limits::LISTED_BYTES.saturating_add_signed(excess) - Item::bytes(""));
+        assert_eq!(Listed::<str>::new(1).add(&value).is_ok(), fits);
+
+        let text = &value[..limits::RESPONSE_BYTES.saturating_add_signed(excess)];
+        assert_eq!(json::Json::default().raw(text).is_full(), !fits);
+    }
+}

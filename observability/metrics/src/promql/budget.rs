@@ -98,3 +98,23 @@ impl Drop for Reservation<'_> {
 pub(super) fn bytes_of(labels: &Labels) -> usize {
     64 + labels.iter().map(|(name, value)| 32 + name.len() + value.len()).sum::<usize>()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn samples_work_and_memory_stop_exactly_at_their_limits() {
+        let steps = |limit: u64| [usize::try_from(limit).expect("64 bits") - 1, 1, 1];
+
+        let budget = Budget::new(&|| false);
+        assert_eq!(steps(limits::SAMPLES_READ).map(|samples| budget.read(samples).is_ok()), [true, true, false]);
+
+        let budget = Budget::new(&|| false);
+        assert_eq!(steps(limits::WORK).map(|work| budget.spend(work).is_ok()), [true, true, false]);
+
+        let memory = MemoryBudget::new(limits::BYTES_HELD);
+        let mut held = memory.hold();
+        assert_eq!([limits::BYTES_HELD - 1, 1, 1].map(|bytes| held.take(bytes).is_ok()), [true, true, false]);
+    }
+}

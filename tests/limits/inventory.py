@@ -1,0 +1,66 @@
+"""Reads the limits from the source, and checks that each one is tested or classified.
+
+A limit is named by its directory without a final `/src`, and its constant: `api/cel:DEPTH_MAX`.
+"""
+
+import os
+from collections.abc import Iterator
+from functools import cache
+from pathlib import Path
+
+import yaml
+from common import ROOT
+from limits_page import CONSTANT, number
+
+CLASSIFIED = Path(__file__).with_name("classified.yaml")
+
+
+@cache
+def files() -> dict[str, Path]:
+    found = {}
+    for directory, children, names in os.walk(ROOT):
+        children[:] = [child for child in children if child not in ("target", "node_modules", "tests") and not child.startswith(".")]
+        if "limits.rs" in names:
+            found[str(Path(directory).relative_to(ROOT)).removesuffix("/src")] = Path(directory, "limits.rs")
+    return found
+
+
+def constants(path: Path) -> dict[str, str]:
+    """The expression of each constant that is not a duration."""
+    return {name: text for name, rust_type, text in CONSTANT.findall(path.read_text()) if "Duration" not in rust_type}
+
+
+def value(limit: str) -> int:
+    """Also takes a constant of another file, as `PATH.rs:NAME`."""
+    module, name = limit.split(":")
+    known = constants(ROOT / module if module.endswith(".rs") else files()[module])
+    if known[name].startswith("pintle_api::limits::"):
+        return value(known[name].replace("pintle_api::limits::", "api:"))
+    return number(known[name].replace("i64::MAX", str(2**63 - 1)), known)
+
+
+def problems(tested: set[str]) -> Iterator[str]:
+    existing = {f"{module}:{name}" for module, path in files().items() for name in constants(path)}
+    accounted = {limit for limit in tested if ".rs:" not in limit}
+
+    for entry in yaml.safe_load(CLASSIFIED.read_text()):
+        if "test" in entry:
+            path, test = entry["test"].split()
+            if f"fn {test}(" not in (ROOT / path).read_text():
+                yield f"{path} has no test {test}"
+        elif not entry.get("reason"):
+            yield f"{entry} needs a test or a reason"
+
+        for module in entry.get("modules", []):
+            if module not in files():
+                yield f"{module} has no limits.rs; remove it from {CLASSIFIED.name}"
+            accounted |= {limit for limit in existing if limit.startswith(f"{module}:")}
+        for module, names in entry.get("limits", {}).items():
+            listed = {f"{module}:{name}" for name in names.split()}
+            yield from (f"{limit} is accounted for twice" for limit in sorted(listed & accounted))
+            accounted |= listed
+
+    for limit in sorted(existing - accounted):
+        yield f"{limit} is new: add a case in tests/limits/cases, or list it in {CLASSIFIED.relative_to(ROOT)}"
+    for limit in sorted(accounted - existing):
+        yield f"{limit} no longer exists: remove it from tests/limits"

@@ -1,0 +1,113 @@
+"""The table of cases, and the context in which one of them tries one size."""
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any
+
+from servers import JSON, Response, Server, until
+
+MERGE_PATCH = "application/merge-patch+json"
+CRDS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
+CORE = "/api/v1/namespaces/default"
+FREE_FORM = {"x-kubernetes-preserve-unknown-fields": True}
+Object = dict[str, Any]
+
+
+@dataclass
+class Trial:
+    server: Server
+    # Unique, and valid as the name of any object.
+    name: str
+    # The last acknowledged state of each object by its path; None if its creation was refused.
+    objects: dict[str, Object | None] = field(default_factory=dict)
+    # Checks of anything else that was stored.
+    after_restart: list[Callable[[], None]] = field(default_factory=list)
+
+    def named(self, body: Object) -> Object:
+        """Adds a name, and a finalizer so that a deletion has to rewrite the object."""
+        return {**body, "metadata": {"name": self.name, "finalizers": ["example.com/held"], **body.get("metadata", {})}}
+
+    def create(self, collection: str, body: Object | bytes, media: str = JSON, query: str = "") -> Response:
+        name = self.name
+        if not isinstance(body, bytes):
+            body = self.named(body)
+            name = body["metadata"]["name"]
+
+        response = self.server.request("POST", collection + query, body, media)
+        self.objects[f"{collection}/{name}"] = None if response.refusal else response.json()
+        return response
+
+    def patch(self, collection: str, body: Any, media: str, query: str = "") -> Response:
+        path = f"{collection}/{self.name}"
+        response = self.server.request("PATCH", path + query, body, media)
+        if not response.refusal:
+            self.objects[path] = response.json()
+        return response
+
+    def define(self, spec: Object, **version: Any) -> Response:
+        """Creates a CRD whose objects have this schema for their `spec`."""
+        group = f"{self.name}.example.com"
+        schema = {"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}}
+        versions = [{"name": "v1", "served": True, "storage": True, "schema": schema, **version}]
+        definition = {"group": group, "scope": "Cluster", "names": {"plural": "things", "kind": "Thing"}, "versions": versions}
+        return self.create(CRDS, {"metadata": {"name": f"things.{group}"}, "spec": definition})
+
+    def custom(self, spec: Object = FREE_FORM, **version: Any) -> str:
+        """Like `define`, but returns the path of the collection once it is served."""
+        self.define(spec, **version).ok()
+        return self.served()
+
+    def served(self) -> str:
+        collection = f"/apis/{self.name}.example.com/v1/things"
+        until("the CRD is served", lambda: self.server.request("GET", collection).code == 200)
+        return collection
+
+
+# Sends an input of the given size. Where a refusal is not an HTTP error, it returns its text, or "" for none.
+Attempt = Callable[[Trial, int], Response | str]
+
+
+@dataclass
+class Case:
+    attempt: Attempt
+    limits: list[str]
+    refusal: str | None
+    search: range | None
+
+    @property
+    def group(self) -> str:
+        return self.attempt.__module__.removeprefix("cases.")
+
+    @property
+    def name(self) -> str:
+        return self.attempt.__name__
+
+
+CASES: list[Case] = []
+
+
+def case(limits: str, refusal: str | None, search: range | None = None) -> Callable[[Attempt], Attempt]:
+    """Registers a case for one limit, or for several of the same value.
+
+    `refusal` is a regular expression for the outcome at N+1, or None if that must be accepted too. If an input cannot
+    be sized in the limit's unit, N is the largest accepted size in `search`.
+    """
+    def register(attempt: Attempt) -> Attempt:
+        CASES.append(Case(attempt, limits.split(), refusal, search))
+        return attempt
+    return register
+
+
+def nested(levels: int, key: str = "a") -> Object:
+    return {key: nested(levels - 1, key)} if levels > 1 else {}
+
+
+def count_values(value: Any) -> int:
+    if isinstance(value, dict):
+        value = list(value.values())
+    return 1 + sum(map(count_values, value)) if isinstance(value, list) else 1
+
+
+def split(total: int, most: int) -> list[int]:
+    """Parts of at most `most` that add up to `total`."""
+    return [min(most, total - done) for done in range(0, total, most)]
