@@ -165,6 +165,7 @@ fn an_address_outlives_its_worker() {
     assert!(silence < MOVED, "{silence:?}");
 
     println!("step: without a pool the Service has the addresses of the workers");
+    cluster.kubectl(&["annotate", "node", "--all", "pintle.io/http-namespaces=default"]).ok();
     cluster.pintle(&["cluster", "kill", "s1", "--signal", "TERM"]).ok();
     let path = cluster.path("s1/config.yaml");
     let settings = std::fs::read_to_string(&path).expect("settings");
@@ -188,6 +189,7 @@ fn an_address_outlives_its_worker() {
         cluster.until(text, 40, || cluster.kubectl(&["describe", object]).stdout.contains(text).then_some(()));
     };
     cluster.kubectl(&["label", "node", &node, "pintle.io/shared-address=true"]).ok();
+    cluster.kubectl(&["annotate", "--overwrite", "node", "--all", "pintle.io/http-namespaces="]).ok();
     until_event("service/outside", "is reserved for Ingresses");
     cluster.kubectl(&["delete", "gateway", "door"]).ok();
     cluster.kubectl(&["patch", "service", "outside", "-p", r#"{"spec": {"type": "ClusterIP"}}"#]).ok();

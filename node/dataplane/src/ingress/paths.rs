@@ -26,7 +26,8 @@ pub fn plain(path: &str) -> Cow<'_, str> {
 /// Servers differ in which steps they apply and in what order, and a pod may have one server behind another. So this
 /// applies the steps in every order, until none gives a new result.
 pub fn interpretations(path: &str) -> Option<Vec<String>> {
-    const STEPS: [fn(&str) -> String; 8] = [
+    const STEPS: [fn(&str) -> String; 11] = [
+        decode_dot_segments,
         decode_unreserved,
         decode,
         resolve_dots,
@@ -34,7 +35,10 @@ pub fn interpretations(path: &str) -> Option<Vec<String>> {
         replace_backslashes,
         strip_authority,
         strip_parameters,
-        strip_suffix,
+        // A second URL parser or a C string ends a decoded path early, but none knows all of these ends.
+        |path| cut_at(path, '?'),
+        |path| cut_at(path, '#'),
+        |path| cut_at(path, '\0'),
     ];
 
     let mut found = vec![path.to_owned()];
@@ -113,9 +117,17 @@ fn strip_parameters(path: &str) -> String {
     segments.join("/")
 }
 
-/// Ends a decoded path where a second URL parser or a C string would.
-fn strip_suffix(path: &str) -> String {
-    path.split(['?', '#', '\0']).next().unwrap_or_default().to_owned()
+fn cut_at(path: &str, end: char) -> String {
+    path.split(end).next().unwrap_or_default().to_owned()
+}
+
+/// Decodes only the segments that are `.` or `..`, as WHATWG URL parsers do.
+fn decode_dot_segments(path: &str) -> String {
+    let segments = path.split('/').map(|segment| {
+        let mut dots = [".", ".."].into_iter();
+        dots.find(|dots| percent_decode_str(segment).eq(dots.bytes())).unwrap_or(segment)
+    });
+    segments.collect::<Vec<_>>().join("/")
 }
 
 fn decode_unreserved(path: &str) -> String {

@@ -20,8 +20,15 @@ pub type Target = (&'static str, fn(&[u8]), fn() -> Vec<Vec<u8>>);
 
 pub const TARGETS: [Target; 1] = [("ingress-paths", paths, || SEEDS.map(|seed| seed.as_bytes().to_vec()).into())];
 
-const SEEDS: [&str; 5] =
-    ["//admin/%252e%252e/../x", "/admin/public/..;a/x", "/x/%2e%2e%2fstatus%00", "/v1\\internal", "//x/a,b/."];
+const SEEDS: [&str; 7] = [
+    "//admin/%252e%252e/../x",
+    "/admin/public/..;a/x",
+    "/x/%2e%2e%2fstatus%00",
+    "/v1\\internal",
+    "//x/a,b/.",
+    "/%00/../%2e%2e/status%3f/..",
+    "/x/%2e%2e/admin/%70ublic",
+];
 
 /// Most interesting paths consist of these, so the input is also read as a sequence of them.
 const TOKENS: [&str; 32] = [

@@ -5,7 +5,7 @@
 /// Maps the path that a server receives to the one that it serves.
 pub(super) type Server = fn(&[u8]) -> Vec<u8>;
 
-pub(super) const SERVERS: [(&str, Server); 7] = [
+pub(super) const SERVERS: [(&str, Server); 8] = [
     ("router on the raw path", <[u8]>::to_vec),
     ("router on the decoded path", unescape),
     ("file server", |path| walk(&unescape(path), EmptySegments::Skip)),
@@ -13,6 +13,7 @@ pub(super) const SERVERS: [(&str, Server); 7] = [
     ("file server on Windows", |path| walk(&forward_slashes(&unescape(path)), EmptySegments::Skip)),
     ("servlet container", servlet),
     ("WHATWG URL parser", whatwg),
+    ("WHATWG URL parser that decodes", |path| unescape(&whatwg(path))),
 ];
 
 #[derive(Clone, Copy, PartialEq)]
@@ -26,7 +27,7 @@ fn servlet(path: &[u8]) -> Vec<u8> {
     walk(&unescape(&segments.join(&b'/')), EmptySegments::Skip)
 }
 
-/// `decodeURIComponent(new URL(path, base).pathname)`.
+/// `new URL(path, base).pathname`.
 fn whatwg(path: &[u8]) -> Vec<u8> {
     let mut path = forward_slashes(before(path, b"?#"));
     if path.starts_with(b"//") {
@@ -38,7 +39,7 @@ fn whatwg(path: &[u8]) -> Vec<u8> {
         let decoded = unescape(segment);
         segments.push(if decoded == b"." || decoded == b".." { decoded } else { segment.to_vec() });
     }
-    unescape(&walk(&segments.join(&b'/'), EmptySegments::Keep))
+    walk(&segments.join(&b'/'), EmptySegments::Keep)
 }
 
 /// Follows the segments from the root, as through directories.
