@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock};
 use indexmap::IndexMap;
 use serde_json::Value as Json;
 
-use crate::escape::escape;
+use crate::escape::{escape, is_reserved};
 use crate::limits::REQUEST_BYTES_MAX;
 use crate::types::Type;
 
@@ -72,6 +72,16 @@ pub struct ObjectSchema {
     pub fields: IndexMap<String, Field>,
     /// Whether every other field is allowed too, as `dyn`.
     pub open: bool,
+}
+
+impl ObjectSchema {
+    /// The field that an expression selects. As upstream, a reserved word such as `namespace` needs no escaping there.
+    pub(crate) fn field(&self, name: &str) -> Option<&Field> {
+        match self.fields.get(name) {
+            None if is_reserved(name) => self.fields.get(&escape(name)?),
+            found => found,
+        }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -254,7 +264,7 @@ impl Schema {
             (Shape::List(list), "@items" | "@values") => Some(&list.items),
             (Shape::Map(map), "@items" | "@values") => Some(&map.values),
             (Shape::Map(map), "@keys") => Some(&map.keys),
-            (Shape::Object(object), name) => object.fields.get(name).map(|field| &field.schema),
+            (Shape::Object(object), name) => object.field(name).map(|field| &field.schema),
             _ => None,
         }
     }

@@ -198,7 +198,7 @@ impl Checker<'_> {
         let (target, was_optional) = operand.unwrap_optional();
         let found = match target {
             Type::Map(of) => of.1.clone(),
-            Type::Object(object) => match object.fields.get(field) {
+            Type::Object(object) => match object.field(field) {
                 Some(field) => field.schema.expression_type(),
                 None if object.open => Type::Dyn,
                 None => {

@@ -45,6 +45,7 @@ fn objects_have_the_types_of_their_schema() {
         self.replicas + 1 => 4
         self.ratio / 4.0 => 0.5
         self.kebab__dash__case + self.__namespace__ => kn
+        has(self.namespace) ? self.namespace : 'absent' => n
         self.since.getFullYear() => 2023
         self.every => 259200s
         type(self.port) == string && self.port.endsWith('%') => true

@@ -124,7 +124,7 @@ impl<'a> Map<'a> {
             Self::Json(members, schema) => {
                 let (value, schema) = match &schema.shape {
                     Shape::Object(object) => {
-                        let field = object.fields.get(name)?;
+                        let field = object.field(name)?;
                         // A null field counts as absent.
                         (members.get(&field.name).filter(|value| !value.is_null())?, &field.schema)
                     }
