@@ -28,7 +28,11 @@ pub(super) fn warnings(chain: &Chain, review: &Review<'_>) -> Vec<String> {
 pub(super) async fn check_auth_url(chain: &Chain, review: &Review<'_>) -> Result<Vec<String>, Status> {
     let lister = &*chain.lister;
     let Some(auth) = external_auth(lister, review.namespace, &review.object) else { return Ok(Vec::new()) };
-    if !review.subresource.is_empty() {
+    let stored = review.old.as_deref().and_then(|old| external_auth(lister, review.namespace, old));
+    let is_unchanged =
+        stored.is_some_and(|old| old.server == auth.server && old.path == auth.path && old.method == auth.method);
+    // A write of the status can change annotations too.
+    if is_unchanged && !review.subresource.is_empty() {
         return Ok(Vec::new());
     }
     // Another server may have acknowledged the permission a moment ago.
@@ -43,9 +47,6 @@ pub(super) async fn check_auth_url(chain: &Chain, review: &Review<'_>) -> Result
     let allowed = service.as_deref().and_then(|service| Meta::of(service).annotation(ALLOWED_NAMESPACES));
     let Err(missing) = policy.check(review.namespace, &auth.server, allowed) else { return Ok(Vec::new()) };
 
-    let stored = review.old.as_deref().and_then(|old| external_auth(lister, review.namespace, old));
-    let is_unchanged =
-        stored.is_some_and(|old| old.server == auth.server && old.path == auth.path && old.method == auth.method);
     if policy.is_enforced || is_unchanged {
         return Ok(vec![policy.describe(&missing)]);
     }
@@ -97,5 +98,21 @@ mod tests {
                 "{warnings:?}"
             );
         }
+    }
+
+    #[tokio::test]
+    async fn status_write_cannot_add_an_auth_url_without_permission() {
+        let class = json!({"metadata": {"name": "pintle"}, "spec": {"controller": CONTROLLER}});
+        let chain = chain(FakeLister::default().with(INGRESS_CLASSES, class));
+        let user = UserInfo::internal();
+        let annotations = json!({"nginx.ingress.kubernetes.io/auth-url": "http://sso.other.svc/"});
+        let metadata = json!({"namespace": "a", "name": "web", "annotations": annotations});
+        let ingress = json!({"metadata": metadata, "spec": {"ingressClassName": "pintle"}});
+
+        let mut review = creation(kind("networking.k8s.io", "ingresses"), &ingress, &user);
+        review.subresource = "status";
+        assert!(super::check_auth_url(&chain, &review).await.is_err());
+        review.old = Some(ingress.clone().into());
+        assert!(super::check_auth_url(&chain, &review).await.is_ok());
     }
 }

@@ -162,6 +162,12 @@ impl Exchange<'_> {
     }
 
     async fn through_ingress(self, table: &Table) -> ProxyResponse {
+        // An `auth-url` may name a host of this cluster.
+        if self.parts.headers.contains_key("x-original-url") && table.is_displaced(&self.host, self.parts.uri.path()) {
+            metrics::count_unrouted_request();
+            return own(StatusCode::SERVICE_UNAVAILABLE, "the Ingress for this address is over its budget\n");
+        }
+
         let route = match table.find(&self.host, self.parts.uri.path()) {
             Ok(route) => route,
             Err(reason) => {

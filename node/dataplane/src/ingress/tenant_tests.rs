@@ -205,6 +205,21 @@ async fn ingress_over_budget_is_reported_and_keeps_its_paths_protected() {
     check(&proxy.get("/old/1234", &[]).await, 301, &[]);
 }
 
+#[tokio::test]
+async fn auth_url_does_not_fall_through_when_its_ingress_is_over_budget() {
+    let all = [
+        ingress("/", "web", &[]),
+        ingress("/admin", "web", &[("auth-url", "http://$host/login/auth")]),
+        ingress("/other", "web", &[("auth-url", "http://$host/check")]),
+        ingress("/login/[a-z]{4}", "two", &[("use-regex", "true")]),
+    ];
+    let proxy = Proxy::with_options(all, &[(NAMESPACE_BUDGET, "100Ki")], Settings::default()).await;
+    for (target, status) in [("/admin", 500), ("/other", 401), ("/login/auth", 200)] {
+        check(&proxy.get(target, &[]).await, status, &[]);
+    }
+    check(&proxy.get("/login/auth", &["x-original-url: http://b/"]).await, 503, &[]);
+}
+
 /// Every Secret has 128 KiB. Publishes those that the proxy keeps.
 struct LargeSecrets(watch::Sender<BTreeSet<Key>>);
 

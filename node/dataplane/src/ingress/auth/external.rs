@@ -139,6 +139,9 @@ async fn ask(
             Forwarding { protocol, ..Forwarding::new(backend, matched.client) }
         }
         _ => {
+            if table.is_displaced(matched.head.host, request.uri().path()) {
+                return Err("the path of auth-url may belong to an Ingress that is over its budget".to_owned());
+            }
             // If the service's own Ingress is missing, the path leads to the application, whose 200 would open it.
             let route = table.find(matched.head.host, request.uri().path()).ok();
             let route = route.filter(|route| !route.ingress.is_closed() && !route.ingress.settings().requires_login());

@@ -139,6 +139,23 @@ impl Rule {
     }
 }
 
+/// A path or default backend of an Ingress that is over its budget, whose requests go to the next matching rule.
+#[derive(Debug)]
+struct Displaced {
+    ingress: Arc<CompiledIngress>,
+    path: GuardedPath,
+    /// The length that its rule would be ranked by. `None` for a default backend.
+    length: Option<usize>,
+}
+
+impl Displaced {
+    fn new(ingress: &Arc<CompiledIngress>, spec: Option<&HTTPIngressPath>) -> Self {
+        let written = spec.and_then(|spec| spec.path.as_deref()).unwrap_or_default();
+        let path = GuardedPath::of_pattern(written.trim_end_matches('/'));
+        Self { ingress: Arc::clone(ingress), path, length: spec.map(|_| written.len()) }
+    }
+}
+
 /// The rules of one host.
 #[derive(Debug, Default)]
 struct VirtualHost {
@@ -146,6 +163,7 @@ struct VirtualHost {
     ingresses: Vec<Arc<CompiledIngress>>,
     /// Sorted by rank. Of those with equal paths, the first wins.
     rules: Vec<Rule>,
+    displaced: Vec<Displaced>,
     /// For paths without a rule, oldest first.
     defaults: Vec<Route>,
     /// Those whose restriction covers the whole host.
@@ -297,7 +315,7 @@ impl Table {
         }
     }
 
-    /// Adds only what keeps the requests of an unserved Ingress from others: its hosts and, if it is guarded, its paths.
+    /// Adds only what keeps the requests of an unserved Ingress from others: its hosts and its uncompiled paths.
     fn add_over_budget(&mut self, ingress: &Arc<CompiledIngress>) {
         let Some(spec) = &ingress.object.spec else { return };
         let backend = Arc::<Backend>::default();
@@ -313,10 +331,13 @@ impl Table {
             let host = rule.host.as_deref().unwrap_or_default();
             let site = self.sites.entry(site(host)).or_default();
             site.add_ingress(ingress, !host.is_empty(), default.as_ref());
+            let paths = rule.http.iter().flat_map(|http| &http.paths);
             if ingress.is_guarded() {
-                let paths = rule.http.iter().flat_map(|http| &http.paths);
                 site.rules
                     .extend(paths.filter_map(|path| Rule::new(path, route(path.path.as_deref().unwrap_or_default()))));
+            } else if ingress.settings().canary.is_none() {
+                site.displaced.extend(paths.map(|path| Displaced::new(ingress, Some(path))));
+                site.displaced.extend(spec.default_backend.as_ref().map(|_| Displaced::new(ingress, None)));
             }
         }
         self.has_guarded_default |= default.is_some();
@@ -382,15 +403,43 @@ impl Table {
         self.has_guarded_default || names.filter_map(|name| self.sites.get(name)).any(|site| site.is_guarded)
     }
 
-    fn lookup(&self, host: &str, path: &str) -> Result<&Route, NoRoute> {
+    /// Whether a request may be meant for an Ingress that is over its budget. That of an `auth-url` must then fail,
+    /// because the 200 of a broader rule would admit everyone.
+    pub fn is_displaced(&self, host: &str, path: &str) -> bool {
+        let path = plain(path);
+        let (sites, is_trusted) = self.candidates(host);
+        for site in sites {
+            let served = site.rules.iter().find(|rule| rule.holds(&path) && is_trusted(&rule.route.ingress));
+            let length = served.map(|rule| rule.path.len());
+            let may_win = |one: &Displaced| one.length >= length && is_trusted(&one.ingress) && one.path.matches(&path);
+            if site.displaced.iter().any(may_win) {
+                return true;
+            }
+            if served.is_some() || site.dead_end.is_some() {
+                break;
+            }
+        }
+        false
+    }
+
+    /// The sites that cover `host`, narrowest first, and the test of whether an Ingress may serve it.
+    fn candidates<'t>(
+        &'t self,
+        host: &str,
+    ) -> (impl Iterator<Item = &'t VirtualHost>, impl Fn(&CompiledIngress) -> bool) {
         let named = [Some(host).filter(|host| !host.is_empty()), wildcard(host)];
         let named = named.into_iter().flatten().filter_map(|name| self.sites.get(name));
         let owner = named.clone().next().filter(|_| self.is_strict);
-        let is_trusted = |ingress: &CompiledIngress| {
+        let is_trusted = move |ingress: &CompiledIngress| {
             owner.is_none_or(|owner| owner.ingresses.iter().any(|own| own.trusts(&ingress.key.namespace)))
         };
+        (named.chain(self.sites.get("")), is_trusted)
+    }
+
+    fn lookup(&self, host: &str, path: &str) -> Result<&Route, NoRoute> {
+        let (sites, is_trusted) = self.candidates(host);
         let mut default = None;
-        for site in named.chain(self.sites.get("")) {
+        for site in sites {
             if site.closed_by.iter().any(|ingress| is_trusted(ingress)) {
                 return Err(NoRoute::Closed);
             }
