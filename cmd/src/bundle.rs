@@ -9,7 +9,7 @@ use pintle_cluster::roster;
 use pintle_common::config::MemberConfig;
 use pintle_common::exit::{self, Exit};
 use pintle_common::pki::Authority;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::server::ServerConfig;
 
@@ -17,12 +17,17 @@ const PER_SERVER: [&str; 9] =
     ["name", "data-dir", "pki-dir", "listen-api", "listen-client", "listen-peer", "members", "join", "manifests-dir"];
 
 /// Settings that protect the cluster only if every server has them.
-const PROTECTIONS: [&str; 10] = [
+const PROTECTIONS: [&str; 15] = [
     "/default-audit",
     "/restrict-admin-kubeconfig",
     "/enable-admission-plugins",
     "/admission-control-config-file",
+    "/security/anonymous-auth",
+    "/security/authentication-config",
     "/security/audit-policy-file",
+    "/security/audit-log-path",
+    "/security/audit-webhook-config-file",
+    "/security/authorization-mode",
     "/security/authorization-config",
     "/security/authorization-webhook-config-file",
     "/security/tls-min-version",
@@ -106,13 +111,9 @@ pub(crate) fn check_settings(bundle: &Bundle, config: &ServerConfig) -> Result<(
     }
 
     let own = serde_json::to_value(config)?;
-    for setting in PROTECTIONS {
-        if bundle.settings.pointer(setting).is_some() && own.pointer(setting).is_none() {
-            let key = setting[1..].replace('/', ".");
-            eprintln!(
-                "warning: the cluster sets {key}, and this server's configuration does not; add it to server.yaml"
-            );
-        }
+    for setting in differing_protections(&bundle.settings, &own) {
+        let key = setting[1..].replace('/', ".");
+        eprintln!("warning: the cluster sets {key}, and this server lacks it or has another value; check server.yaml");
     }
     if bundle.files.contains_key(ENCRYPTION) && own.pointer(ENCRYPTION).is_none() {
         let text = "the cluster encrypts Secrets, and this server has no encryption-provider-config; set it, or move \
@@ -120,6 +121,16 @@ pub(crate) fn check_settings(bundle: &Bundle, config: &ServerConfig) -> Result<(
         return Err(exit::with(Exit::Conflict, text.to_owned()));
     }
     Ok(())
+}
+
+/// The protections of the `cluster` that are missing or different in `own`. Paths may differ between servers.
+fn differing_protections(cluster: &Value, own: &Value) -> Vec<&'static str> {
+    let differs = |setting: &&str| match (cluster.pointer(setting), own.pointer(setting)) {
+        (None, _) => false,
+        (Some(_), None) => true,
+        (Some(theirs), Some(ours)) => theirs != ours && !FILE_SETTINGS.contains(setting) && !setting.ends_with("-path"),
+    };
+    PROTECTIONS.into_iter().filter(differs).collect()
 }
 
 #[cfg(test)]
@@ -150,5 +161,18 @@ mod tests {
 
         Authority::load_or_create(&root.path().join("other"), "other").expect("authority");
         assert!(bundle.check_keys(&config.pki_dir).is_ok() && bundle.check_keys(&root.path().join("other")).is_err());
+    }
+
+    #[test]
+    fn missing_and_weaker_protections_are_reported() {
+        let cluster = json!({"enable-admission-plugins": ["AlwaysPullImages", "NodeRestriction"],
+            "security": {"anonymous-auth": false, "tls-min-version": "VersionTLS13", "trusted-ca-file": "/a"}});
+        let own = json!({"enable-admission-plugins": ["NodeRestriction"],
+            "security": {"tls-min-version": "VersionTLS12", "trusted-ca-file": "/b"}});
+        assert_eq!(
+            differing_protections(&cluster, &own),
+            ["/enable-admission-plugins", "/security/anonymous-auth", "/security/tls-min-version"]
+        );
+        assert!(differing_protections(&cluster, &cluster).is_empty());
     }
 }
