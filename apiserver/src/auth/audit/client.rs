@@ -4,12 +4,12 @@ use std::net::IpAddr;
 
 use http::header::{AUTHORIZATION, USER_AGENT};
 use http::uri::PathAndQuery;
-use http::{HeaderName, HeaderValue};
+use http::{Extensions, HeaderMap, HeaderName, HeaderValue, Uri};
 use indexmap::IndexSet;
 use pintle_base::rng;
 
 use super::event::Event;
-use crate::types::{PeerAddr, PeerCerts, Request};
+use crate::types::{PeerAddr, PeerCerts};
 
 /// The header with a request's audit ID, chosen by the client or else by the server.
 pub(super) const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
@@ -33,17 +33,17 @@ pub(super) struct ClientInfo {
 }
 
 impl ClientInfo {
-    pub fn of(request: &Request) -> Self {
-        let header = |name: HeaderName| request.headers().get(name).cloned();
+    pub fn of(uri: &Uri, headers: &HeaderMap, extensions: &Extensions) -> Self {
+        let header = |name: HeaderName| headers.get(name).cloned();
         Self {
-            uri: request.uri().path_and_query().cloned(),
+            uri: uri.path_and_query().cloned(),
             id: header(AUDIT_ID),
             agent: header(USER_AGENT),
             authorization: header(AUTHORIZATION),
             forwarded_for: header(FORWARDED_FOR),
             real_ip: header(REAL_IP),
-            peer: request.extensions().get::<PeerAddr>().map(|peer| peer.0.ip().to_canonical()),
-            has_certificate: request.extensions().get::<PeerCerts>().is_some(),
+            peer: extensions.get::<PeerAddr>().map(|peer| peer.0.ip().to_canonical()),
+            has_certificate: extensions.get::<PeerCerts>().is_some(),
         }
     }
 

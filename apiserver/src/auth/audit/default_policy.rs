@@ -47,6 +47,11 @@ pub(super) fn select(user: &UserInfo, origin: Origin, info: &RequestInfo) -> Sel
     if is_wanted { Selection::Always } else { Selection::IfRefused }
 }
 
+/// Whether a request without impersonation is recorded only if it is refused, whoever makes it.
+pub(super) fn is_routine_read(info: &RequestInfo) -> bool {
+    info.is_resource && !is_write(info) && !is_sensitive(info)
+}
+
 fn is_write(info: &RequestInfo) -> bool {
     !matches!(info.verb.as_str(), "get" | "list" | "watch" | "head")
 }

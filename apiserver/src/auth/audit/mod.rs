@@ -25,8 +25,9 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use axum::body::to_bytes;
-use http::HeaderValue;
 use http::header::CONTENT_TYPE;
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, HeaderValue};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use pintle_api::codec::{self, Encoding};
@@ -48,6 +49,7 @@ use policy::{Level, Policy, Stage};
 use sink::Retained;
 pub use sink::Sink;
 
+const IMPERSONATE_USER: HeaderName = HeaderName::from_static("impersonate-user");
 /// The extra with which a mounted route's user carries the impersonator into the API requests that the route makes.
 const IMPERSONATOR: &str = "pintle.io/impersonator";
 
@@ -155,10 +157,45 @@ impl Audit {
     pub(crate) fn begin(&self, request: &Request) -> Option<Arc<Record>> {
         let inner = match &self.inner {
             Some(inner) => Arc::clone(inner),
-            None if request.headers().contains_key("impersonate-user") => Arc::default(),
+            None if request.headers().contains_key(IMPERSONATE_USER) => Arc::default(),
             None => return None,
         };
-        Some(Arc::new(Record { inner, state: Mutex::new(State::new(ClientInfo::of(request))) }))
+        let client = ClientInfo::of(request.uri(), request.headers(), request.extensions());
+        Some(Arc::new(Record { inner, state: Mutex::new(State::new(client)) }))
+    }
+
+    /// Whether a request needs no record unless it is refused. A record would cost several percent of a cached read.
+    pub(crate) fn defers(&self, headers: &HeaderMap, info: &RequestInfo) -> bool {
+        self.inner.as_ref().is_some_and(|inner| matches!(inner.rules, Rules::BuiltIn))
+            && default_policy::is_routine_read(info)
+            && !headers.contains_key(IMPERSONATE_USER)
+    }
+
+    /// Records that authentication or authorization has failed, if the request's record [was deferred](Self::defers).
+    pub(crate) async fn record_refusal(
+        &self,
+        parts: &Parts,
+        user: Option<&UserInfo>,
+        info: &RequestInfo,
+        status: &Status,
+    ) {
+        let Some(inner) = self.inner.clone() else { return };
+        if !self.defers(&parts.headers, info) {
+            return;
+        }
+
+        let client = ClientInfo::of(&parts.uri, &parts.headers, &parts.extensions);
+        let record = Record { inner, state: Mutex::new(State::new(client)) };
+        record.evaluate(user, info);
+        {
+            let mut state = record.state.lock();
+            state.event.level = Level::Metadata;
+            state.refuse(status);
+            if status.code == 403 {
+                state.event.annotations.insert("authorization.k8s.io/decision".into(), "forbid".into());
+            }
+        }
+        record.reach(if user.is_some() { Stage::ResponseComplete } else { Stage::ResponseStarted }).await;
     }
 }
 
@@ -433,7 +470,7 @@ impl Record {
             if state.records_refusal && matches!(code, 401 | 403) {
                 state.event.level = Level::Metadata;
             }
-            // Most reads end here. An ID would find no event, and costs a fair part of such a request.
+            // An ID would find no event.
             if state.event.level == Level::None && !matches!(self.inner.rules, Rules::File(_)) {
                 return response;
             }

@@ -55,6 +55,8 @@ const KINDS: [u32; 256] = {
 /// Bits of a gram's hash, which is scaled to the rows of a filter.
 const HASH_BITS: u32 = 20;
 const HASHES: usize = 1 << HASH_BITS;
+/// Index bits of the cache of recent windows. Most of a structured line repeats the lines before it.
+const RECENT_BITS: u32 = 12;
 /// Maximum number of columns. Further chunks share columns.
 const COLUMNS: usize = 64;
 const PAGE_BITS: usize = (PAGE_BYTES - 4) * 8;
@@ -182,12 +184,23 @@ pub(super) fn probes<'a>(needles: impl Iterator<Item = &'a [u8]>) -> Vec<u32> {
     probes.into_iter().map(|(_, hash)| hash).collect()
 }
 
-/// Calls `each` with the rule's index and each hash of each selected gram.
+/// Calls `each` with the rule's index and each hash of each selected gram. It may skip a gram that repeats.
 fn hashes(text: &[u8], mut each: impl FnMut(usize, u32)) {
-    let (mut window, mut kinds) = (0u64, LINE_END * 0xff);
+    // The last eight bytes, which decide all grams that end here. Line feeds are in no gram.
+    let mut window = u64::from_ne_bytes([b'\n'; 8]);
+    let mut kinds = LINE_END * 0xff;
+    let mut recent = [window; 1 << RECENT_BITS];
+
     for &byte in text {
         window = window << 8 | u64::from(byte.to_ascii_lowercase());
         kinds = (kinds << 1 & !(DIGIT | NOT_OF_NAMES | LINE_END | LATE_LETTER)) | KINDS[usize::from(byte)];
+
+        let slot = (window.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (64 - RECENT_BITS)) as usize;
+        if recent[slot] == window {
+            continue;
+        }
+        recent[slot] = window;
+
         for (index, rule) in RULES.iter().enumerate() {
             let forbidden = (u32::from(rule.not_digits) * DIGIT)
                 | (u32::from(rule.of_names) * NOT_OF_NAMES)
