@@ -46,7 +46,7 @@ pub fn plain_switches(command: &clap::Command, args: Vec<OsString>) -> Vec<OsStr
         }
         let set = text.strip_prefix("--").and_then(|word| word.split_once('='));
         match set
-            .filter(|(name, _)| switches.iter().any(|known| known == name))
+            .filter(|(name, _)| switches.iter().any(|known| known == name) && !takes_value(command, &plain, name))
             .map(|(name, value)| (name, go::switch(value)))
         {
             Some((name, Ok(true))) => plain.push(format!("--{name}").into()),
@@ -56,6 +56,27 @@ pub fn plain_switches(command: &clap::Command, args: Vec<OsString>) -> Vec<OsStr
     }
     plain.extend(args);
     plain
+}
+
+/// Whether the flag `name` takes a value in the subcommand that the arguments `before` it select. `--keys` is a switch
+/// of one subcommand, and a number of another.
+fn takes_value(mut command: &clap::Command, before: &[OsString], name: &str) -> bool {
+    // In `pintle store`, the command begins after the program's name.
+    let first_word = before.iter().enumerate().skip(1).find(|(_, arg)| !arg.to_string_lossy().starts_with('-'));
+    let before = match first_word {
+        Some((at, word)) if word == command.get_name() => &before[at..],
+        _ => before,
+    };
+
+    let Ok(matches) = command.clone().ignore_errors(true).try_get_matches_from(before) else { return false };
+    let mut matches = &matches;
+    while let Some((selected, inner)) = matches.subcommand()
+        && let Some(subcommand) = command.find_subcommand(selected)
+    {
+        command = subcommand;
+        matches = inner;
+    }
+    command.get_arguments().any(|arg| arg.get_long() == Some(name) && arg.get_action().takes_values())
 }
 
 fn collect_switches(command: &clap::Command, found: &mut Vec<String>) {
@@ -117,6 +138,16 @@ mod tests {
         matches
             .and_then(|matches| Etcdctl::from_arg_matches(&matches))
             .map_err(|error| refused(&error, "etcdctl").map_or_else(|| "help".to_owned(), |failure| failure.text))
+    }
+
+    #[test]
+    fn number_is_not_taken_for_a_switch_of_another_subcommand() {
+        let command = with_etcdctl_rules(Etcdctl::command().name("store"));
+        let last = |line: &str| plain_switches(&command, line.split(' ').map(OsString::from).collect()).pop().unwrap();
+
+        assert_eq!(last("etcdctl quota set a --keys=0"), "--keys=0");
+        assert_eq!(last("pintle store -w json quota set --keys=1"), "--keys=1");
+        assert_eq!(last("pintle store lease timetolive 1 --keys=1"), "--keys");
     }
 
     #[test]
