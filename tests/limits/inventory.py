@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
-import yaml
+import yaml  # type: ignore[import]
 from common import ROOT
 from limits_page import CONSTANT, number
 

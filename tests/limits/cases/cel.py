@@ -72,7 +72,7 @@ def definition_estimate(trial: Trial, size: int) -> Response:
 def admit(trial: Trial, **spec: object) -> Response:
     """Creates a policy, and a ConfigMap that it applies to."""
     rule = {"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["configmaps"], "resourceNames": [trial.name]}
-    policy = {"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "!has(object.data)"}], **spec}
+    policy: Object = {"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "!has(object.data)"}], **spec}
     created = trial.create(f"{ADMISSION}/validatingadmissionpolicies", {"spec": policy})
     if created.refusal:
         return created

@@ -23,7 +23,7 @@ def call(trial: Trial, path: str, body: Object | bytes) -> Response:
 def write(trial: Trial, path: str, body: Object | bytes, puts: list[Object]) -> Response:
     """Sends a request that makes `puts` below the trial's name. They are read, watched and deleted after the restart."""
     response = call(trial, path, body)
-    keys = {"key": encoded(f"{trial.name}/"), "range_end": encoded(f"{trial.name}0")}
+    keys: Object = {"key": encoded(f"{trial.name}/"), "range_end": encoded(f"{trial.name}0")}
 
     def pairs(items: list[Object]) -> dict[str, str]:
         return {item["key"]: item["value"] for item in items}
@@ -104,7 +104,7 @@ def password_bytes(trial: Trial, size: int) -> Response:
     return response
 
 
-@case("store:QUOTA_PREFIX_BYTES", "quota")
+@case("store:QUOTA_PREFIX_BYTES", "InvalidArgument")
 def quota_prefix_bytes(trial: Trial, size: int) -> str:
     def quota(*arguments: str) -> str:
         command = [PINTLE, "store", "quota", *arguments, f"--endpoints=http://127.0.0.1:{trial.server.port}", f"--command-timeout={REQUEST_SECONDS}s"]
