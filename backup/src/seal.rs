@@ -29,7 +29,10 @@ const TAG: usize = 16;
 
 /// Internal. The cause of a `PermissionDenied` for a file that names its secret.
 #[derive(Debug, thiserror::Error)]
-#[error("the secret does not fit: the file needs the backup secret with the ID {needed}, and this one has {given}")]
+#[error(
+    "the secret does not fit: the file needs the one with the ID {needed}, not {given}, so it is from another cluster \
+     or the secret was rotated"
+)]
 pub struct OtherSecret {
     needed: String,
     given: String,
