@@ -182,14 +182,20 @@ async fn list(target: &Target) -> Result<()> {
 
 async fn revoke(target: &Target, token: &str) -> Result<()> {
     let id = id_of(token)?;
+    // This comes first, because an admission webhook can block the deletion.
+    let path = format!("{}{}/{id}", admin_api::ROOT, admin_api::TOKENS);
+    let revoked = target.call(Method::DELETE, &path, &json!({})).await;
+
     match target.call(Method::DELETE, &secret_path(id), &json!({})).await {
         Ok(_) => (),
         Err(Refusal { code: 404, .. }) => return Err(exit::with(Exit::NotFound, format!("there is no token {id}"))),
+        Err(refusal) if revoked.is_ok() => {
+            bail!("the token is revoked, but its Secret is not deleted: {}; run this command again", refusal.message)
+        }
         Err(refusal) => bail!("revoke the token: {}", refusal.message),
     }
 
-    let path = format!("{}{}/{id}", admin_api::ROOT, admin_api::TOKENS);
-    match target.call(Method::DELETE, &path, &json!({})).await {
+    match revoked {
         Ok(servers) => warn_of_unconfirmed(&serde_json::from_value::<Vec<String>>(servers).unwrap_or_default()),
         Err(refusal) => {
             eprintln!("warning: the token is deleted, but a restore would bring it back: {}", refused(refusal))

@@ -52,6 +52,7 @@ pub(crate) fn hooks(
         lister: Arc::clone(&lister),
         authorizer: Arc::clone(&authorizer),
         external: config.outside.clone(),
+        revocations: Default::default(),
     });
     let node_streams = Arc::new(node_streams(ctx, Arc::clone(&lister), issuer, Arc::clone(&authorizer)));
     let webhooks = webhook::Client::new(Arc::clone(&node_streams) as _, config.peer_tls.clone());

@@ -112,6 +112,10 @@ impl<'a> Review<'a> {
     }
 }
 
+/// Internal. Returns the time, in milliseconds since 1970, up to which the credentials of a name are revoked.
+#[doc(hidden)]
+pub type RevokedUntil = Box<dyn Fn(&str) -> Option<u64> + Send + Sync>;
+
 pub trait Authenticate: Send + Sync {
     /// Returns `None` if the request has no credentials, and is thus anonymous. Returns an error (401) if its
     /// credentials are invalid.
@@ -120,6 +124,10 @@ pub trait Authenticate: Send + Sync {
         parts: &'a http::request::Parts,
         peer: Option<&'a PeerCerts>,
     ) -> BoxFuture<'a, Result<Option<UserInfo>, Status>>;
+
+    /// Internal. Applies a listener's revocations also to tokens that are only reviewed.
+    #[doc(hidden)]
+    fn set_revocations(&self, _: RevokedUntil) {}
 }
 
 pub trait Authorize: Send + Sync {

@@ -6,10 +6,12 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
+use pintle_api::tokens::bootstrap;
 use pintle_raft::CERTIFICATE_NAME_PREFIX;
 use serde_json::Value;
 
 use crate::blocking::blocking;
+use crate::revocation::plan::created;
 use crate::shared;
 use crate::verify::keys::Keys;
 use crate::view::REVOKED;
@@ -51,6 +53,24 @@ pub async fn carry_over(snapshot: &Path, revoked: &BTreeMap<String, u64>, keys: 
         }
     }
     Ok(plan(&stored, revoked))
+}
+
+/// Whether `object` is a join token, or a binding of `pintle user add`, that a revocation has deleted. A namespace
+/// restore would give it a new creation time, which the revocation does not cover.
+pub(super) fn covers(revoked: &BTreeMap<String, u64>, object: &Value) -> bool {
+    let until = holder(object).and_then(|name| revoked.get(&name));
+    until.is_some_and(|until| created(object).unwrap_or(0) <= *until)
+}
+
+fn holder(object: &Value) -> Option<String> {
+    let name = object["metadata"]["name"].as_str()?;
+    match object["kind"].as_str()? {
+        "Secret" if object["metadata"]["namespace"] == bootstrap::NAMESPACE => {
+            Some(format!("{}{}", bootstrap::USER_PREFIX, name.strip_prefix(bootstrap::NAME_PREFIX)?))
+        }
+        "RoleBinding" if name.starts_with(BINDING_NAME) => object["subjects"][0]["name"].as_str().map(str::to_owned),
+        _ => None,
+    }
 }
 
 fn is_binding(key: &[u8]) -> bool {

@@ -38,17 +38,21 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Backs up the revocations, and waits until the other servers have them. Returns the servers that may not.
+    /// Backs up the revocations, and waits until the other servers have them. Returns the servers that may not
+    /// enforce them.
     pub async fn confirm_revocations(&self) -> Vec<String> {
         // Tokens and CSRs record whole seconds, so a new one from this second would count as revoked.
         let next_second = clock::sleep(Duration::from_millis(1000 - clock::unix_millis() % 1000));
 
-        let revision = self.parts.shared.view().revision;
+        let view = self.parts.shared.view();
+        let revision = view.revision;
         let raft = self.parts.raft.status();
         let others = raft.peers.iter().filter(|member| member.peer.id != raft.id);
         let lagging = join_all(others.map(async |member| {
             let applied = clock::timeout(limits::CONFIRMATION_TIMEOUT, self.wait_for_revision(member, revision)).await;
-            applied.is_err().then(|| member.peer.name.clone())
+            let is_outdated =
+                view.servers.get(&member.peer.id).is_some_and(|record| !plan::enforces_revocations(record));
+            (applied.is_err() || is_outdated).then(|| member.peer.name.clone())
         }));
 
         let (lagging, (), ()) = tokio::join!(lagging, self.parts.backups.save_revocation(), next_second);

@@ -7,6 +7,8 @@ use pintle_common::join_token::field;
 use serde_json::Value;
 
 use crate::errors::{conflict, not_found};
+use crate::upgrade::plan::FORMAT_3;
+use crate::view::ServerRecord;
 
 pub const NODE_PREFIX: &str = "system:node:";
 const PODS_SHOWN: usize = 3;
@@ -18,7 +20,12 @@ pub(super) fn revoked_until(now: u64, earlier: Option<u64>, known_issue: Option<
     now.max(earlier.unwrap_or(0)).max(known_issue.unwrap_or(0))
 }
 
-pub(super) fn created(object: &Value) -> Option<u64> {
+/// Earlier releases refuse only certificates, and close no connections.
+pub(super) fn enforces_revocations(server: &ServerRecord) -> bool {
+    server.format >= FORMAT_3
+}
+
+pub(crate) fn created(object: &Value) -> Option<u64> {
     let time: Timestamp = object["metadata"]["creationTimestamp"].as_str()?.parse().ok()?;
     u64::try_from(time.as_millisecond()).ok()
 }
@@ -74,6 +81,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn server_of_an_earlier_release_does_not_confirm_a_revocation() {
+        let enforces = |format| enforces_revocations(&ServerRecord { format, ..ServerRecord::default() });
+        assert_eq!([2, crate::data_dir::FORMAT].map(enforces), [false, true]);
+    }
 
     #[test]
     fn revocation_time_never_goes_back() {

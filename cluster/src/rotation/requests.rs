@@ -5,11 +5,11 @@
 use std::time::Duration;
 
 use pintle_api::status::Status;
-use pintle_api::tokens::bootstrap::{NAME_PREFIX, NAMESPACE};
+use pintle_api::tokens::bootstrap::{NAME_PREFIX, NAMESPACE, USER_PREFIX};
 use pintle_apiserver::storage::keys::ROOT;
 use pintle_base::clock;
 use pintle_common::admin_api::{RotationState, RotationStep};
-use pintle_proto::etcdserverpb::DeleteRangeRequest;
+use pintle_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
 use serde_json::Value;
 
 use crate::coordinator::Coordinator;
@@ -22,13 +22,9 @@ const SLICE: Duration = Duration::from_secs(5);
 impl Coordinator {
     pub(super) async fn delete_requests(&self, with_tokens: bool) -> Result<RotationState, Status> {
         let mut state = RotationState::new(RotationStep::Add, 0);
-        if with_tokens {
-            let prefix = format!("{ROOT}secrets/{NAMESPACE}/{NAME_PREFIX}");
-            // No UTF-8 text contains this byte.
-            let range_end = [prefix.as_bytes(), b"\xff"].concat().into();
-            let request = DeleteRangeRequest { key: prefix.into(), range_end, ..DeleteRangeRequest::default() };
-            let deleted = self.parts.store.delete_range(request).await.map_err(no_quorum)?.deleted;
-            tracing::info!(deleted, "deleted the join tokens for a CA rotation");
+        if with_tokens && !self.revoke_join_tokens().await? {
+            state.waiting.push("the revocation of the join tokens".to_owned());
+            return Ok(state);
         }
 
         let unsigned = self.list(REQUESTS, "", name_if_unsigned).await?;
@@ -46,6 +42,29 @@ impl Coordinator {
             state.notes.push(format!("the unsigned CertificateSigningRequest {name} is deleted"));
         }
         Ok(state)
+    }
+
+    /// Returns whether all are gone. A token that is only deleted would be valid again after a restore.
+    async fn revoke_join_tokens(&self) -> Result<bool, Status> {
+        let prefix = format!("{ROOT}secrets/{NAMESPACE}/{NAME_PREFIX}");
+        // No UTF-8 text contains this byte.
+        let range_end = [prefix.as_bytes(), b"\xff"].concat().into();
+        let request =
+            RangeRequest { key: prefix.clone().into(), range_end, keys_only: true, ..RangeRequest::default() };
+        let secrets = self.parts.store.range(request).await.map_err(no_quorum)?.kvs;
+
+        let began = clock::now();
+        for secret in secrets {
+            if began.elapsed() >= SLICE {
+                return Ok(false);
+            }
+
+            let id = String::from_utf8_lossy(&secret.key[prefix.len()..]);
+            self.revoke(&format!("{USER_PREFIX}{id}"), None).await?;
+            let request = DeleteRangeRequest { key: secret.key, ..DeleteRangeRequest::default() };
+            self.parts.store.delete_range(request).await.map_err(no_quorum)?;
+        }
+        Ok(true)
     }
 }
 

@@ -116,8 +116,8 @@ impl Admin {
 pub(crate) fn warn_of_unconfirmed(servers: &[String]) {
     for server in servers {
         eprintln!(
-            "warning: server {} has not confirmed the revocation, and accepts the credential until it has caught up; if \
-             it runs and is cut off from the others, stop it",
+            "warning: server {} has not confirmed the revocation, and may accept the credential; stop it if it is cut \
+             off from the others, or upgrade it if it runs an earlier release",
             plain(server)
         );
     }

@@ -7,7 +7,8 @@ use pintle_base::testing::skip;
 use pintle_tests::{Cluster, can_run_containers, pintle, ran};
 
 use super::connections::{Connection, Credential};
-use crate::operations::servers::{Servers, contains, refused};
+use crate::operations::credentials::store;
+use crate::operations::servers::{Servers, contains, now, refused};
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const CSRS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
@@ -108,6 +109,61 @@ fn revoked_token_loses_its_open_requests() {
 }
 
 #[test]
+fn no_restore_revives_a_revoked_join_token_or_binding() {
+    let servers = Servers::found("a", "");
+    let [revoked, rotated] = [(); 2].map(|()| servers.at('a', "token create").ok());
+    let status = |token: &str| Credential::of_join_token(token).status(&servers, &format!("GET {CSRS}"));
+    servers.at('a', "user add ann --role view --namespace kube-system").ok();
+    servers.at('a', "backup save before.backup").ok();
+    let moment = now();
+
+    servers.at('a', &format!("token revoke {revoked}")).ok();
+    servers.at('a', "user revoke ann").ok();
+    contains(&servers.at('a', &format!("restore --namespace kube-system --to {moment}")).ok(), "it was revoked");
+    assert_eq!([status(&revoked), status(&rotated)], [401, 200]);
+    contains(&servers.kubectl('a', "-n kube-system get rolebinding pintle:user:ann:view").fails(), "not found");
+
+    servers.at('a', "rotate all --grace 0").ok();
+    servers.stop("a");
+    servers.run("restore before.backup --directory a").ok();
+    servers.start("a");
+    assert_eq!([status(&revoked), status(&rotated)], [401, 401]);
+}
+
+#[test]
+fn failing_webhook_does_not_keep_a_join_token_valid() {
+    let servers = Servers::found("a", "");
+    let token = servers.at('a', "token create").ok();
+    servers.apply(
+        'a',
+        "{apiVersion: admissionregistration.k8s.io/v1, kind: ValidatingWebhookConfiguration, metadata: {name: down}, \
+         webhooks: [{name: down.example.com, sideEffects: None, admissionReviewVersions: [v1], \
+         clientConfig: {service: {name: absent, namespace: default}}, \
+         rules: [{apiGroups: [''], apiVersions: [v1], operations: [DELETE], resources: [secrets]}]}]}",
+    );
+    let dry_run = "-n kube-system delete secrets --all --dry-run=server";
+    servers.until("the webhook applies", || servers.kubectl('a', dry_run).code != 0);
+
+    contains(&servers.at('a', &format!("token revoke {token}")).fails(), "the token is revoked, but");
+    assert_eq!(Credential::of_join_token(&token).status(&servers, &format!("GET {CSRS}")), 401);
+}
+
+#[test]
+fn user_gets_no_certificate_that_is_already_revoked() {
+    let servers = Servers::found("a", "");
+    store(&servers, 'a', "a/admin.kubeconfig", "put /pintle/cluster/revoked/ann 99999999999999").ok();
+    servers.until("the server knows of it", || servers.at('a', "user list").ok().contains("ann"));
+    refused(servers.at('a', "user add ann --role view"), 4, "a time in the future");
+}
+
+fn passes_review(servers: &Servers, credential: &Credential) -> bool {
+    let Credential::Token(token) = credential else { panic!("only tokens are reviewed") };
+    servers
+        .write("review", &format!("apiVersion: authentication.k8s.io/v1\nkind: TokenReview\nspec: {{token: {token}}}"));
+    servers.kubectl('a', "create -f review -o jsonpath={.status.authenticated}").ok() == "true"
+}
+
+#[test]
 fn removed_node_cannot_read_renew_or_rejoin() {
     let servers = Servers::found("a", "");
     let old_token = Credential::of_join_token(&servers.at('a', "token create").ok());
@@ -125,6 +181,7 @@ fn removed_node_cannot_read_renew_or_rejoin() {
         Connection::api_watch(&servers, 'a', &pod, SECRETS),
     ];
     servers.at('a', "backup save before.backup").ok();
+    assert!(passes_review(&servers, &pod));
 
     refused(servers.at('a', "node remove w"), 4, "such as default/app");
     assert_eq!(node.status(&servers, "GET /api/v1/nodes/w"), 200);
@@ -138,6 +195,7 @@ fn removed_node_cannot_read_renew_or_rejoin() {
         for credential in [&node, &pod, &old_token] {
             assert_eq!(credential.status(&servers, &format!("GET {CSRS}")), 401);
         }
+        assert!(!passes_review(&servers, &pod) && !passes_review(&servers, &old_token));
     };
     assert_refused();
     contains(&servers.kubectl('a', "get node w").fails(), "not found");

@@ -280,8 +280,13 @@ mod tests {
         let bound = crate::auth::tokens::Claims { nbf: 0, exp: i64::MAX, ..claims(&issuer) };
         let bound = issuer.sign(&bound).expect("sign");
         let authorizer = Arc::new(Authorizer::new(Arc::clone(&lister)));
-        let authenticator =
-            Authenticator { issuer: Arc::new(issuer), lister, authorizer, external: Default::default() };
+        let authenticator = Authenticator {
+            issuer: Arc::new(issuer),
+            lister,
+            authorizer,
+            external: Default::default(),
+            revocations: Default::default(),
+        };
         for token in [token, bound] {
             let found = authenticator.token(&token, &["api".to_owned()]).await.expect("accepted");
             assert_eq!(found.user.name, "system:serviceaccount:a:bot");

@@ -18,7 +18,7 @@ pub(crate) mod proxied;
 pub(crate) mod service_account;
 pub(crate) mod x509;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -32,7 +32,7 @@ use crate::auth::audit;
 use crate::auth::authz::{Authorizer, SERVERS, action_of};
 use crate::auth::tokens::{Form, Issuer};
 use crate::storage::lister::{GroupResource, Lister};
-use crate::types::{AUTHENTICATED, Authenticate, PeerCerts, RequestInfo, UserInfo};
+use crate::types::{AUTHENTICATED, Authenticate, PeerCerts, RequestInfo, RevokedUntil, UserInfo};
 use external::ExternalAuthenticator;
 use open_token::{OpenToken, TokenSlot};
 
@@ -50,6 +50,8 @@ type GetObject<'a> = dyn FnMut(GroupResource, &str, &str) -> Option<Arc<Value>> 
 pub(crate) enum RefusedToken {
     #[error("not a token of any known kind")]
     Unknown,
+    #[error("the token was revoked")]
+    Revoked,
     #[error(transparent)]
     Token(#[from] crate::auth::tokens::TokenError),
     #[error("{what} {name:?} is gone, was replaced or is being deleted")]
@@ -74,6 +76,7 @@ pub struct Authenticator {
     pub(crate) lister: Arc<dyn Lister>,
     pub(crate) authorizer: Arc<Authorizer>,
     pub(crate) external: ExternalAuthenticator,
+    pub(crate) revocations: OnceLock<RevokedUntil>,
 }
 
 impl Authenticator {
@@ -110,7 +113,7 @@ impl Authenticator {
 
     async fn bearer(&self, parts: &http::request::Parts) -> Result<Option<UserInfo>, Status> {
         let Some(token) = bearer_token(&parts.headers) else { return Ok(None) };
-        let user = match self.token(&token, &self.issuer.audiences).await {
+        let user = match self.verify(&token, &self.issuer.audiences).await {
             Ok(found) => found.user,
             Err(why) => {
                 tracing::info!(error = %why, "bearer token refused");
@@ -129,8 +132,18 @@ impl Authenticator {
         Ok(Some(user))
     }
 
-    /// Authenticates a token for the given audiences. Used for requests and for TokenReview.
+    /// Authenticates a token for the given audiences. Kubelet ports and add-ons ask for this with a TokenReview.
     pub(crate) async fn token(&self, token: &str, audiences: &[String]) -> Result<TokenUser, RefusedToken> {
+        let found = self.verify(token, audiences).await?;
+        let open = OpenToken::new(Arc::clone(&self.issuer), Arc::clone(&self.lister), token.to_owned(), &found.user);
+        if self.revocations.get().is_some_and(|revoked_until| open.is_revoked_by(revoked_until)) {
+            return Err(RefusedToken::Revoked);
+        }
+        Ok(found)
+    }
+
+    /// Leaves the check for a revocation to the caller.
+    async fn verify(&self, token: &str, audiences: &[String]) -> Result<TokenUser, RefusedToken> {
         let now = clock::unix_seconds();
         match self.issuer.form(token) {
             Some(Form::Bound) => {
@@ -156,6 +169,10 @@ impl Authenticate for Authenticator {
         peer: Option<&'a PeerCerts>,
     ) -> BoxFuture<'a, Result<Option<UserInfo>, Status>> {
         Box::pin(self.identify(parts, peer))
+    }
+
+    fn set_revocations(&self, revoked_until: RevokedUntil) {
+        self.revocations.get_or_init(|| revoked_until);
     }
 }
 
@@ -217,7 +234,8 @@ mod tests {
         let lister: Arc<dyn Lister> = Arc::new(bootstrap_token::tests::lister(&[]));
         let issuer = Arc::new(crate::auth::tokens::tests::issuer());
         let authorizer = Arc::new(Authorizer::new(Arc::clone(&lister)));
-        let authenticator = Authenticator { authorizer, lister, issuer, external: Default::default() };
+        let authenticator =
+            Authenticator { authorizer, lister, issuer, external: Default::default(), revocations: Default::default() };
         let ask = async |audiences: &[&str]| {
             let audiences: Vec<String> = audiences.iter().map(|one| (*one).to_owned()).collect();
             authenticator.token("abcdef.0123456789abcdef", &audiences).await.map(|found| found.audiences).ok()

@@ -59,8 +59,12 @@ impl OpenToken {
 
     /// Whether an administrator has revoked a holder since the token was issued.
     pub(crate) fn is_revoked(&self, policy: &CertificatePolicy) -> bool {
-        let until = self.holders.iter().filter_map(|holder| policy.revoked.get(holder)).max();
-        until.is_some_and(|until| self.issued_millis().unwrap_or(u64::MAX).min(self.accepted_millis) <= *until)
+        self.is_revoked_by(|holder| policy.revoked.get(holder).copied())
+    }
+
+    pub(super) fn is_revoked_by(&self, revoked_until: impl Fn(&str) -> Option<u64>) -> bool {
+        let until = self.holders.iter().filter_map(|holder| revoked_until(holder)).max();
+        until.is_some_and(|until| self.issued_millis().unwrap_or(u64::MAX).min(self.accepted_millis) <= until)
     }
 
     /// `None` for an opaque token, which only its issuer can revoke for new requests.

@@ -109,6 +109,11 @@ async fn accept_connections(
     tls: Tls,
     stop: CancellationToken,
 ) -> io::Result<()> {
+    if let Some(clients) = &tls.clients {
+        let policy = Arc::clone(&clients.policy);
+        handler.ctx.hooks().authn.set_revocations(Box::new(move |name| policy.load().revoked.get(name).copied()));
+    }
+
     let permits = Permits::new(limits::CONNECTIONS, limits::CONNECTIONS_PER_ADDRESS);
     let connections = TaskTracker::new();
     loop {

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::plan::{self, Old, is_terminating};
 use crate::parts::Parts;
-use crate::restore::stored;
+use crate::restore::{revocations, stored};
 
 pub(super) struct Moment {
     /// The Namespace and its objects, without those that controllers derive.
@@ -22,6 +22,8 @@ pub(super) struct Moment {
     pub volumes: BTreeMap<String, Value>,
     /// The labels of the Jobs and pods that succeeded after that time.
     pub succeeded_later: BTreeSet<String>,
+    /// The UIDs of the join tokens and bindings that were revoked since.
+    pub revoked: BTreeSet<String>,
     pub warnings: Vec<String>,
 }
 
@@ -63,7 +65,11 @@ impl Moment {
         }
         plan::remove_derived(&mut objects);
 
-        let mut moment = Self { objects, unreadable, volumes, succeeded_later: BTreeSet::new(), warnings };
+        let view = parts.shared.current().await?;
+        let revoked = objects.iter().filter(|old| revocations::covers(&view.policy.revoked, &old.object));
+        let revoked = revoked.map(|old| old.uid().to_owned()).collect();
+
+        let mut moment = Self { objects, unreadable, volumes, succeeded_later: BTreeSet::new(), revoked, warnings };
         if moment.objects.iter().any(Old::may_finish) {
             match stored::writes_after(parts, &followed, time).await {
                 Ok(writes) => {

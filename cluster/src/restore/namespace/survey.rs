@@ -81,7 +81,7 @@ pub(super) struct Survey {
 
 impl Survey {
     pub async fn take(api: &Api<'_>, moment: Moment, request: &Request) -> Result<Self> {
-        let Moment { mut objects, unreadable, volumes, succeeded_later, warnings } = moment;
+        let Moment { mut objects, unreadable, volumes, succeeded_later, revoked, warnings } = moment;
         let unreadable = unreadable.iter().map(|(resource, name)| unreadable_row(resource, name, request)).collect();
         let survey = Self {
             items: Vec::new(),
@@ -98,6 +98,7 @@ impl Survey {
             survey,
             volumes,
             succeeded_later,
+            revoked,
             inside: objects.iter().map(|old| old.uid().to_owned()).collect(),
             left_out: BTreeSet::new(),
             resources: HashMap::new(),
@@ -256,6 +257,7 @@ struct Surveyor<'a> {
     survey: Survey,
     volumes: BTreeMap<String, Value>,
     succeeded_later: BTreeSet<String>,
+    revoked: BTreeSet<String>,
     /// The old UIDs of all objects.
     inside: BTreeSet<String>,
     /// The old UIDs of the objects that are missing, and stay so.
@@ -359,6 +361,9 @@ impl Surveyor<'_> {
     fn skip_reason(&self, old: &Old) -> Option<&'static str> {
         if let Some(reason) = old.skip_reason() {
             return Some(reason);
+        }
+        if self.revoked.contains(old.uid()) {
+            return Some("it was revoked");
         }
         if self.succeeded_later.contains(&old.label()) {
             return Some("it completed after that time, and would run again");

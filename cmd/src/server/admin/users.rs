@@ -12,7 +12,7 @@ use pintle_api::tokens::{account_of, bootstrap};
 use pintle_apiserver::UserInfo;
 use pintle_apiserver::endpoints::edge::ConnectionGuard;
 use pintle_base::clock;
-use pintle_cluster::errors::{internal, no_quorum, not_found};
+use pintle_cluster::errors::{conflict, internal, no_quorum, not_found};
 use pintle_cluster::revocation::{self, plan::NODE_PREFIX};
 use pintle_cluster::view::RENEW_UNTIL;
 use pintle_common::admin_api::{Credentials, Lifetime, NewUser, UserEntry};
@@ -44,6 +44,12 @@ impl Routes {
         let NewUser { name, role, namespaces, lifetime } = user;
         check_name(&name)?;
         self.require(caller, "impersonate", "", "users", &name)?;
+        if self.parts().shared.view().policy.revoked.get(&name).is_some_and(|until| *until >= clock::unix_millis()) {
+            return Err(conflict(format!(
+                "user {name:?} is revoked up to a time in the future, so a new certificate would be refused; see `pintle \
+                 user list` and check the servers' clocks, or use another name"
+            )));
+        }
 
         let lifetime = Some(Duration::from_secs(lifetime.seconds)).filter(|it| !it.is_zero() && *it <= MAX_LIFETIME);
         let lifetime = lifetime.ok_or_else(|| Status::bad_request("--ttl must be from 1s to 10y"))?;
