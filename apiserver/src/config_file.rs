@@ -82,6 +82,9 @@ impl Text {
 
 fn value(text: &str) -> Result<Value, String> {
     let mut document: Value = serde_saphyr::from_str(text).map_err(|error| match error.location() {
+        Some(at) if matches!(error.without_snippet(), serde_saphyr::Error::DuplicateMappingKey { .. }) => {
+            format!("line {}, column {}: duplicate key; remove one", at.line(), at.column())
+        }
         Some(at) => format!("line {}, column {}: this is no YAML", at.line(), at.column()),
         None => "this is no YAML".to_owned(),
     })?;
@@ -223,6 +226,7 @@ pub(crate) mod tests {
             ("names: hush", "invalid type: a text, expected a sequence"),
             ("name: hush", "unknown field `name`, expected `names`"),
             ("names: [hush", "this is no YAML"),
+            ("names: [a]\nnames: [hush]", "duplicate key"),
         ] {
             let why = read(rest).expect_err(rest);
             assert!(why.contains(want) && !why.contains("hush"), "{why}");

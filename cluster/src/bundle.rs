@@ -44,6 +44,25 @@ pub const FILE_SETTINGS: [&str; 15] = [
 const NESTED_FILES: [(&str, &str, &str); 2] =
     [(ADMISSION, "/plugins", "/path"), (AUTHORIZATION, "/authorizers", "/webhook/connectionInfo/kubeConfigFile")];
 
+/// Settings that protect the cluster only if every server has them.
+const PROTECTIONS: [&str; 15] = [
+    "/default-audit",
+    "/restrict-admin-kubeconfig",
+    "/enable-admission-plugins",
+    "/admission-control-config-file",
+    "/security/anonymous-auth",
+    "/security/authentication-config",
+    "/security/audit-policy-file",
+    "/security/audit-log-path",
+    "/security/audit-webhook-config-file",
+    "/security/authorization-mode",
+    "/security/authorization-config",
+    "/security/authorization-webhook-config-file",
+    "/security/tls-min-version",
+    "/security/tls-cipher-suites",
+    "/security/trusted-ca-file",
+];
+
 /// Holds private keys, so it has no `Debug`.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -123,6 +142,25 @@ impl Bundle {
         }
         Ok(format!("{document:#}\n"))
     }
+}
+
+/// The protections in `settings`, as `KEY=VALUE`. A file has only its key, because paths differ between servers.
+pub fn protections(settings: &Value) -> Vec<String> {
+    let mut found = Vec::new();
+    for setting in PROTECTIONS {
+        let key = setting[1..].replace('/', ".");
+        let with_value = |value: &Value| format!("{key}={value}").replace('"', "");
+        match settings.pointer(setting) {
+            None => (),
+            Some(_) if FILE_SETTINGS.contains(&setting) || setting.ends_with("-path") => found.push(key),
+            // Their order has no effect.
+            Some(Value::Array(plugins)) if setting.ends_with("-plugins") => {
+                found.extend(plugins.iter().map(with_value))
+            }
+            Some(value) => found.push(with_value(value)),
+        }
+    }
+    found
 }
 
 /// Reads the files that `settings` name, for [`Bundle::files`].

@@ -61,10 +61,12 @@ impl Coordinator {
 
         let view = self.parts.shared.view();
         let mut disabled = BTreeMap::new();
+        let mut protections = BTreeMap::new();
         let mut verified = BTreeMap::new();
         for MemberStatus { member, .. } in cluster.members.iter().filter(|status| !status.member.witness) {
             if let Some(record) = view.servers.get(&member.id) {
                 disabled.insert(member.name.clone(), record.disabled.clone());
+                protections.extend(record.protections.clone().map(|all| (member.name.clone(), all)));
                 verified.extend(record.verified.map(|time| (member.name.clone(), time)));
             }
         }
@@ -75,6 +77,7 @@ impl Coordinator {
             cluster,
             findings,
             disabled,
+            protections,
             history,
             foreign,
             unrecorded,

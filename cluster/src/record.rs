@@ -35,6 +35,7 @@ async fn publish(parts: Parts) {
             record.encryption_keys = parts.encryption.fingerprints();
             record.api_address = parts.settings.api_address;
             record.disabled.clone_from(&parts.settings.disabled);
+            record.protections = Some(parts.settings.protections.clone());
             record.backup = backup.borrow_and_update().clone();
         }
 

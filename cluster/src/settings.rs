@@ -26,6 +26,8 @@ pub struct Settings {
     pub shared: BTreeMap<String, String>,
     /// The controllers and admission plugins that are turned off, and `scheduler` if that is.
     pub disabled: Vec<String>,
+    /// The security settings in effect, as `KEY=VALUE`, or as `KEY` for a file.
+    pub protections: Vec<String>,
     /// Zero for never.
     pub confirm_upgrade_after: Duration,
 }

@@ -169,6 +169,9 @@ pub struct ServerRecord {
     /// The controllers and admission plugins that are turned off, and `scheduler` if that is.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub disabled: Vec<String>,
+    /// See [`Settings::protections`]. Earlier releases record none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub protections: Option<Vec<String>>,
     /// Its addresses, and Raft's history id. A snapshot has neither, and a restore needs both.
     pub member: Option<MemberConfig>,
     pub history: u64,

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use pintle_cluster::bundle::{Bundle, ENCRYPTION, FILE_SETTINGS, file_path, read_files};
+use pintle_cluster::bundle::{Bundle, ENCRYPTION, FILE_SETTINGS, file_path, protections, read_files};
 use pintle_cluster::roster;
 use pintle_common::config::MemberConfig;
 use pintle_common::exit::{self, Exit};
@@ -15,25 +15,6 @@ use crate::server::ServerConfig;
 
 const PER_SERVER: [&str; 9] =
     ["name", "data-dir", "pki-dir", "listen-api", "listen-client", "listen-peer", "members", "join", "manifests-dir"];
-
-/// Settings that protect the cluster only if every server has them.
-const PROTECTIONS: [&str; 15] = [
-    "/default-audit",
-    "/restrict-admin-kubeconfig",
-    "/enable-admission-plugins",
-    "/admission-control-config-file",
-    "/security/anonymous-auth",
-    "/security/authentication-config",
-    "/security/audit-policy-file",
-    "/security/audit-log-path",
-    "/security/audit-webhook-config-file",
-    "/security/authorization-mode",
-    "/security/authorization-config",
-    "/security/authorization-webhook-config-file",
-    "/security/tls-min-version",
-    "/security/tls-cipher-suites",
-    "/security/trusted-ca-file",
-];
 
 /// Builds a bundle from the current contents of the files.
 pub(crate) fn collect(config: &ServerConfig) -> Result<Bundle> {
@@ -111,9 +92,8 @@ pub(crate) fn check_settings(bundle: &Bundle, config: &ServerConfig) -> Result<(
     }
 
     let own = serde_json::to_value(config)?;
-    for setting in differing_protections(&bundle.settings, &own) {
-        let key = setting[1..].replace('/', ".");
-        eprintln!("warning: the cluster sets {key}, and this server lacks it or has another value; check server.yaml");
+    for setting in missing_protections(&bundle.settings, &own) {
+        eprintln!("warning: the cluster sets {setting}, and this server does not; set it in server.yaml");
     }
     if bundle.files.contains_key(ENCRYPTION) && own.pointer(ENCRYPTION).is_none() {
         let text = "the cluster encrypts Secrets, and this server has no encryption-provider-config; set it, or move \
@@ -123,14 +103,10 @@ pub(crate) fn check_settings(bundle: &Bundle, config: &ServerConfig) -> Result<(
     Ok(())
 }
 
-/// The protections of the `cluster` that are missing or different in `own`. Paths may differ between servers.
-fn differing_protections(cluster: &Value, own: &Value) -> Vec<&'static str> {
-    let differs = |setting: &&str| match (cluster.pointer(setting), own.pointer(setting)) {
-        (None, _) => false,
-        (Some(_), None) => true,
-        (Some(theirs), Some(ours)) => theirs != ours && !FILE_SETTINGS.contains(setting) && !setting.ends_with("-path"),
-    };
-    PROTECTIONS.into_iter().filter(differs).collect()
+/// The protections of the `cluster` that are missing or different in `own`.
+fn missing_protections(cluster: &Value, own: &Value) -> Vec<String> {
+    let own = protections(own);
+    protections(cluster).into_iter().filter(|setting| !own.contains(setting)).collect()
 }
 
 #[cfg(test)]
@@ -170,9 +146,13 @@ mod tests {
         let own = json!({"enable-admission-plugins": ["NodeRestriction"],
             "security": {"tls-min-version": "VersionTLS12", "trusted-ca-file": "/b"}});
         assert_eq!(
-            differing_protections(&cluster, &own),
-            ["/enable-admission-plugins", "/security/anonymous-auth", "/security/tls-min-version"]
+            missing_protections(&cluster, &own),
+            [
+                "enable-admission-plugins=AlwaysPullImages",
+                "security.anonymous-auth=false",
+                "security.tls-min-version=VersionTLS13"
+            ]
         );
-        assert!(differing_protections(&cluster, &cluster).is_empty());
+        assert!(missing_protections(&cluster, &cluster).is_empty());
     }
 }

@@ -38,6 +38,9 @@ pub struct CheckedStatus {
     /// What each server has turned off, by its name.
     #[serde(default)]
     pub disabled: std::collections::BTreeMap<String, Vec<String>>,
+    /// The security settings of each server that records them, by its name.
+    #[serde(default)]
+    pub protections: std::collections::BTreeMap<String, Vec<String>>,
     /// The history of the server that responds, once it has data.
     #[serde(default)]
     pub history: Option<crate::view::History>,

@@ -60,6 +60,7 @@ pub(crate) fn print_details(checked: &CheckedStatus) {
     if !disabled.is_empty() {
         println!("Turned off by the configuration: {}.", plain(&disabled.join(", ")));
     }
+    print_missing_protections(checked);
     let of_older_server = cluster.unfinished_rotation.map(|key| key.to_string());
     if let Some(key) = checked.rotation.map(|key| key.to_string()).or(of_older_server) {
         println!("A key rotation is unfinished, and the old key may still be in use. Finish it: pintle rotate {key}");
@@ -133,6 +134,21 @@ pub(crate) fn problems(cluster: &ClusterStatus) -> Vec<String> {
         );
     }
     problems.iter().map(|problem| plain(problem)).collect()
+}
+
+/// Only a warning, because servers get new settings one at a time.
+fn print_missing_protections(checked: &CheckedStatus) {
+    let anywhere: BTreeSet<&String> = checked.protections.values().flatten().collect();
+    for (server, own) in &checked.protections {
+        let missing: Vec<_> = anywhere.iter().filter(|one| !own.contains(one)).map(|one| plain(one)).collect();
+        if !missing.is_empty() {
+            println!(
+                "Warning: {} lacks security settings of another server: {}. Give all the same ones.",
+                plain(server),
+                missing.join(", ")
+            );
+        }
+    }
 }
 
 fn disabled_anywhere(checked: &CheckedStatus) -> Vec<String> {

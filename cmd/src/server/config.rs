@@ -329,6 +329,7 @@ impl ServerConfig {
             api_address: self.api_address,
             shared: self.shared_settings(),
             disabled: [self.disable_admission_plugins.clone(), self.disabled_components()?].concat(),
+            protections: pintle_cluster::bundle::protections(&serde_json::to_value(self)?),
             confirm_upgrade_after: self.confirm_upgrade_after()?,
         })
     }
