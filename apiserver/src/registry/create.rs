@@ -20,6 +20,7 @@ use super::{
     Registry, Target, WriteOptions, Written, accept, check_identity, is_costly_to_validate, metadata_path, review,
     stored_slot, strategy, warnings_of,
 };
+use crate::auth::audit;
 use crate::registry::crd::is_crd;
 use crate::storage::keys;
 use crate::storage::transaction::{Refused, Write};
@@ -122,6 +123,8 @@ impl Registry {
             let message = "resourceVersion should not be set on objects to be created".into();
             return Err(Status { reason: Reason::Unknown, message, ..Status::internal("") }.into());
         }
+
+        audit::creating(kind.resource(), &name);
         for attempt in 0..limits::CLAIM_RETRIES {
             if attempt > 0 {
                 self.allocate_again(&mut review, attempt).await?;

@@ -21,7 +21,7 @@ use tokio::sync::mpsc;
 
 use super::{Registry, WriteOptions};
 use crate::auth::audit;
-use crate::auth::authz::node::NODES_GROUP;
+use crate::auth::authz::node::node_name;
 use crate::limits;
 use crate::storage::keys;
 use crate::storage::lister::{NAMESPACES, uid_of};
@@ -196,7 +196,7 @@ impl Author {
             Self::User
         } else if CONTROL_PLANE.contains(&user.name.as_str()) {
             Self::ControlPlane
-        } else if user.in_group(NODES_GROUP) {
+        } else if node_name(user).is_some() {
             Self::Node
         } else {
             Self::User

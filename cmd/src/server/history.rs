@@ -9,20 +9,32 @@ use pintle_base::clock;
 use pintle_base::task::Group;
 use pintle_collector::Records;
 use tokio::sync::mpsc;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// Each write syncs a file on the store's disk, so changes are gathered for this long, unless there are this many.
 const GATHER: Duration = Duration::from_millis(500);
 const BATCH: usize = 500;
 
-pub(super) fn start(api: &ApiServer, records: &Arc<Records>, group: &Group) {
+/// Drop the guard when the API has completed its last request. The history then stores what is queued, and ends.
+pub(super) fn start(api: &ApiServer, records: &Arc<Records>, group: &Group) -> DropGuard {
+    let drained = CancellationToken::new();
     if records.open_changes_spool() {
-        group.spawn_until_stopped("history", run(api.changes(), Arc::clone(records)));
+        group.spawn("history", run(api.changes(), Arc::clone(records), drained.clone()));
     }
+    drained.drop_guard()
 }
 
-async fn run(mut queue: mpsc::Receiver<Change>, records: Arc<Records>) {
+async fn run(mut queue: mpsc::Receiver<Change>, records: Arc<Records>, drained: CancellationToken) {
     let (mut changes, mut is_failing) = (Vec::new(), false);
-    while queue.recv_many(&mut changes, BATCH).await > 0 {
+    loop {
+        if drained.run_until_cancelled(queue.recv_many(&mut changes, BATCH)).await.is_none() {
+            queue.close();
+            queue.recv_many(&mut changes, BATCH).await;
+        }
+        if changes.is_empty() {
+            return;
+        }
+
         let (batch, records) = (std::mem::take(&mut changes), Arc::clone(&records));
         let store = move || {
             let uids = Change::namespace_uids(&batch);
@@ -40,7 +52,7 @@ async fn run(mut queue: mpsc::Receiver<Change>, records: Arc<Records>) {
         }
         is_failing = stored.is_err();
         if queue.len() < BATCH {
-            clock::sleep(GATHER).await;
+            drained.run_until_cancelled(clock::sleep(GATHER)).await;
         }
     }
 }

@@ -252,7 +252,7 @@ async fn run_member(
             if config.audits() {
                 records.open_audit_spool();
             }
-            let api = start_api(&config, &parts, guards, listener, &server)?;
+            let api = start_api(&config, &parts, guards, listener, &records, &server)?;
             let controllers = start_services(&config, config_file, &parts, &api, &records, &server)?;
             users = Some(key_users(api, controllers));
         }
@@ -323,7 +323,6 @@ fn start_services(
     let clients = Clients::in_process(api.local(component("system:pintle:records")));
     let cluster = Cluster { server: Arc::new(myself), clients, reflectors, gate };
     records.start(&cluster, group);
-    history::start(api, records, group);
     observability::mount(api, records, &cluster, config.webhook()?.is_some());
     admin::mount(api, config, parts, backups.verifier, group);
     dashboard::mount(api, store, raft, identity, &cluster.reflectors, group);
@@ -376,6 +375,7 @@ fn start_api(
     parts: &Parts,
     guards: Guards,
     listener: TcpListener,
+    records: &Arc<Records>,
     group: &Group,
 ) -> Result<ApiServer> {
     let Parts { identity, store, clients, .. } = parts;
@@ -428,11 +428,13 @@ fn start_api(
         identity.current(move |authority, leaf| authority.api_config(&verifier, leaf, &["h2", "http/1.1"]))?;
     let tls = Tls { server: server_config, clients: Some(clients.clone()) };
     let (serving, stopper) = (api.clone(), group.clone());
+    let history = history::start(&api, records, group);
     group.spawn("api", async move {
         if let Err(error) = serving.serve(listener, tls).await {
             tracing::error!(%error, "the API listener failed");
             stopper.token().cancel();
         }
+        drop(history);
     });
     Ok(api)
 }

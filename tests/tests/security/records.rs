@@ -223,6 +223,85 @@ fn default_audit_log_has_decisions_and_no_routine() {
 }
 
 #[test]
+fn audit_log_names_generated_objects_and_the_credentials_of_padded_requests() {
+    let servers = Servers::found("a", "");
+    servers.write("new.json", r#"{"metadata": {"generateName": "generated-"}}"#);
+    let padding = "x".repeat(9000);
+    servers.kubectl('a', &format!("create --raw /api/v1/namespaces/default/configmaps?x={padding} -f new.json")).ok();
+
+    servers.until("the event is retained", || !audit_events(&servers, "-g truncated").is_empty());
+    let event = &audit_events(&servers, "-g truncated")[0];
+    contains(&event["objectRef"]["name"].to_string(), "generated-");
+    contains(&event["user"]["extra"].to_string(), "credential-id");
+}
+
+#[test]
+fn group_of_nodes_hides_no_write() {
+    let servers = Servers::found("a", "");
+    servers.kubectl('a', "create namespace shop").ok();
+    servers.kubectl('a', "-n shop create rolebinding edit --clusterrole edit --user stranger").ok();
+    create_pod(&servers, "victim", "n");
+
+    let node = curl_as(&servers, "/O=system:nodes/CN=system:node:n");
+    servers.shell(&format!("{node}/api/v1/namespaces/shop/pods/victim -X DELETE")).ok();
+    let stranger = curl_as(&servers, "/O=system:nodes/CN=stranger");
+    let body = json!({"metadata": {"name": "by-stranger"}});
+    servers.shell(&format!("{stranger}/api/v1/namespaces/shop/configmaps -d '{body}'")).ok();
+
+    wait_for(&servers, ADMINISTRATOR, ROUTES[2], "by-stranger");
+    servers.until("the last event is retained", || !audit_events(&servers, "-g by-stranger").is_empty());
+    assert_eq!(audit_events(&servers, "-g system:node:n -g pods/victim").len(), 1);
+}
+
+#[test]
+fn reads_between_servers_are_not_audited() {
+    let servers = with_node();
+    servers.join('b', 'a');
+    for name in ['a', 'b'] {
+        let server = format!("--server https://{}", servers.api(name));
+        let usage = format!("{server} get --raw /apis/metrics.k8s.io/v1beta1/nodes/n");
+        servers.until("the node has a usage", || servers.kubectl_as(ADMINISTRATOR, &usage).code == 0);
+    }
+    for name in ['a', 'b'] {
+        let create = format!("--server https://{} create configmap afterwards-{name}", servers.api(name));
+        servers.kubectl_as(ADMINISTRATOR, &create).ok();
+    }
+
+    servers.until("later events are retained", || audit_events(&servers, "-g afterwards").len() == 2);
+    assert_eq!(audit_events(&servers, "-g stats/summary"), Vec::<Value>::new());
+}
+
+#[test]
+fn stopping_server_records_all_writes_that_it_acknowledges() {
+    let servers = Servers::found("a", "");
+    let create = curl_as(&servers, "/O=system:masters/CN=writer") + "/api/v1/namespaces/default/configmaps";
+    let body = json!({"metadata": {"generateName": "last-"}});
+
+    // The body of one request arrives well after the signal. On a busy machine it is too late, and gets no response.
+    let quick = format!("{create}'?n=[1-20]' -d '{body}' > quick.json");
+    let late = format!("sleep 1; {quick}; kill {}; sleep 2.3; echo '{body}'", servers.pid('a'));
+    let slow = servers.shell(&format!("({late}) | {create} --http1.1 -X POST -T -"));
+    let acknowledged = 20 + usize::from(slow.code == 0);
+    servers.exits('a');
+    servers.start("a");
+
+    for kind in ["audit", "changes"] {
+        let retained = || servers.at('a', &format!("logs --{kind} -g last-")).stdout.lines().count();
+        servers.until(&format!("{kind} has {acknowledged} writes"), || retained() >= acknowledged);
+    }
+}
+
+/// A curl command with a new certificate for `subject`, up to the path of its URL.
+fn curl_as(servers: &Servers, subject: &str) -> String {
+    let key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -keyout client.key";
+    let issuer = "-CA a/pki/ca.crt -CAkey a/pki/ca.key -addext basicConstraints=CA:false";
+    servers.shell(&format!("openssl req {key} {issuer} -subj {subject} -out client.crt")).ok();
+
+    let tls = "--cacert a/pki/ca.crt --cert client.crt --key client.key";
+    format!("curl -sSf --noproxy '*' -H content-type:application/json {tls} https://{}", servers.api('a'))
+}
+
+#[test]
 fn flood_of_audit_events_erases_no_others() {
     let servers = Servers::found("a", "records: {audit-size: 16Mi}");
     add_user(&servers, "tenant", "--role edit -n default");

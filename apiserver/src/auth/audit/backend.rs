@@ -12,7 +12,7 @@ use super::event::Event;
 use super::options::{Mode, QueueOptions};
 
 /// Requests still finish after shutdown begins, so backends keep reading until no event arrives for this long.
-const LINGER: Duration = Duration::from_secs(1);
+pub(super) const LINGER: Duration = Duration::from_secs(1);
 
 /// An encoded event.
 pub(super) struct Entry {

@@ -8,7 +8,9 @@ use http::{Extensions, HeaderMap, HeaderName, HeaderValue, Uri};
 use indexmap::IndexSet;
 use pintle_base::rng;
 
+use super::default_policy::Origin;
 use super::event::Event;
+use crate::auth::authn::{proxied, x509};
 use crate::types::{PeerAddr, PeerCerts};
 
 /// The header with a request's audit ID, chosen by the client or else by the server.
@@ -30,6 +32,7 @@ pub(super) struct ClientInfo {
     real_ip: Option<HeaderValue>,
     peer: Option<IpAddr>,
     has_certificate: bool,
+    is_forwarded: bool,
 }
 
 impl ClientInfo {
@@ -44,11 +47,16 @@ impl ClientInfo {
             real_ip: header(REAL_IP),
             peer: extensions.get::<PeerAddr>().map(|peer| peer.0.ip().to_canonical()),
             has_certificate: extensions.get::<PeerCerts>().is_some(),
+            is_forwarded: headers.contains_key(proxied::USER) && x509::is_of_server(extensions),
         }
     }
 
-    pub fn is_remote(&self) -> bool {
-        self.peer.is_some()
+    pub fn origin(&self) -> Origin {
+        match self.peer {
+            None => Origin::InProcess,
+            Some(_) if self.is_forwarded => Origin::Forwarded,
+            Some(_) => Origin::Network,
+        }
     }
 
     /// The authentication method that the client attempted; empty if none.

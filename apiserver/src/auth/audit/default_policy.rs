@@ -2,9 +2,9 @@
 //!
 //! It is code rather than a Policy, because that format can select neither by the response nor by the connection.
 
-use crate::types::{MASTERS, RequestInfo, SERVERS, UserInfo};
+use crate::auth::authz::node::{NODES_GROUP, node_name};
+use crate::types::{AUTHENTICATED, MASTERS, RequestInfo, SERVERS, UserInfo};
 
-const NODES: &str = "system:nodes";
 const HEALTH_PATHS: [&str; 3] = ["healthz", "livez", "readyz"];
 /// The subresources that reach into a pod or node, whatever the verb.
 const CONNECTIONS: [&str; 5] = ["exec", "attach", "portforward", "proxy", "log"];
@@ -26,6 +26,8 @@ pub(super) enum Selection {
 pub(super) enum Origin {
     InProcess,
     Network,
+    /// Another server names the user. If a client has sent the request, that server has audited it.
+    Forwarded,
     Impersonation,
 }
 
@@ -35,12 +37,13 @@ pub(super) fn select(user: &UserInfo, origin: Origin, info: &RequestInfo) -> Sel
         return Selection::Never;
     }
 
+    let is_component = user.in_group(MASTERS) && user.name.starts_with("system:");
     let is_wanted = match origin {
         Origin::Impersonation => true,
         // A name alone proves nothing: an administrator can issue a certificate for it.
-        Origin::InProcess if user.in_group(MASTERS) && user.name.starts_with("system:") => return Selection::Never,
+        Origin::InProcess | Origin::Forwarded if is_component => return Selection::Never,
         _ if user.in_group(SERVERS) => is_write(info),
-        _ if user.in_group(NODES) && !user.in_group(MASTERS) => is_node_registration(info),
+        _ if is_only_node(user) && is_node_routine(info) => false,
         _ if info.is_resource => is_sensitive(info) || (is_write(info) && !is_routine_write(info)),
         _ => is_administration(info),
     };
@@ -70,9 +73,18 @@ fn is_routine_write(info: &RequestInfo) -> bool {
     }
 }
 
-/// A node adds itself, a mirror pod or a request for a certificate.
-fn is_node_registration(info: &RequestInfo) -> bool {
-    info.verb == "create" && matches!(info.resource.as_str(), "nodes" | "pods" | "certificatesigningrequests")
+/// Whether the user is a node, without further groups that could give it other permissions.
+fn is_only_node(user: &UserInfo) -> bool {
+    node_name(user).is_some() && user.groups.iter().all(|group| group == NODES_GROUP || group == AUTHENTICATED)
+}
+
+/// What a node does all the time: reads, heartbeats, status updates, and renewing the tokens of its pods.
+fn is_node_routine(info: &RequestInfo) -> bool {
+    if is_write(info) {
+        info.resource == "leases" || matches!(info.subresource.as_str(), "status" | "token")
+    } else {
+        !CONNECTIONS.contains(&info.subresource.as_str())
+    }
 }
 
 /// Routes are recorded unless they are listed, so that a new one is not missed.
@@ -84,7 +96,7 @@ fn is_administration(info: &RequestInfo) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::Origin::{Impersonation, InProcess, Network};
+    use super::Origin::{Forwarded, Impersonation, InProcess, Network};
     use super::Selection::{Always, IfRefused, Never};
     use super::*;
 
@@ -101,12 +113,16 @@ mod tests {
             ("dev", Network, "get", "/pintle/v1/key", Always),
             ("dev", Network, "post", "/pintle/v1/prometheus/api/v1/query", IfRefused),
             ("dev", Network, "get", "/readyz/etcd", Never),
-            (NODES, Network, "patch", " nodes status", IfRefused),
-            (NODES, Network, "create", " nodes ", Always),
+            (NODES_GROUP, Network, "patch", " nodes status", IfRefused),
+            (NODES_GROUP, Network, "create", " nodes ", Always),
+            (NODES_GROUP, Network, "get", " secrets ", IfRefused),
+            (NODES_GROUP, Network, "create", " pods eviction", Always),
+            (MASTERS, Forwarded, "get", " nodes proxy", Never),
+            (MASTERS, Network, "get", " nodes proxy", Always),
             (MASTERS, InProcess, "create", " pods ", Never),
             (MASTERS, Network, "create", " pods ", Always),
         ] {
-            let user = UserInfo { name: "system:some".into(), groups: vec![group.into()], ..UserInfo::default() };
+            let user = UserInfo { name: "system:node:some".into(), groups: vec![group.into()], ..UserInfo::default() };
             let mut info = RequestInfo { verb: verb.into(), path: target.into(), ..RequestInfo::default() };
             if let [api_group, resource, subresource] = target.split(' ').collect::<Vec<_>>()[..] {
                 info.is_resource = true;

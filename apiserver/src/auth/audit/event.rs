@@ -148,7 +148,12 @@ impl Event {
         // The last address is the connection's, and the others are the client's claims.
         event.sources.drain(..event.sources.len().saturating_sub(CLIPPED_ITEMS));
         for user in [&mut event.user].into_iter().chain(&mut event.impersonated_user) {
-            user.extra.clear();
+            // These identify the credential and its pod, which a client must not shed by padding its request.
+            let is_kept = |(name, values): &(String, Vec<String>)| {
+                name.starts_with("authentication.kubernetes.io/")
+                    && matches!(&values[..], [value] if name.len() + value.len() <= CLIPPED_TEXT_BYTES)
+            };
+            user.extra = std::mem::take(&mut user.extra).into_iter().filter(is_kept).take(CLIPPED_ITEMS).collect();
             user.groups.truncate(CLIPPED_ITEMS);
             user.groups.iter_mut().chain([&mut user.name, &mut user.uid]).for_each(clip);
         }

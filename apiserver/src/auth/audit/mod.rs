@@ -35,6 +35,8 @@ use pintle_api::status::{Status, aggregate};
 use pintle_base::clock;
 use pintle_base::task::Group;
 use serde_json::Value;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::task_tracker::{TaskTracker, TaskTrackerToken};
 
 use crate::config_file::{FileError, Text};
 use crate::protocol::response_body;
@@ -64,6 +66,8 @@ struct Inner {
     rules: Rules,
     backends: Vec<Backend>,
     retained: Option<Retained>,
+    /// The requests that have a record.
+    requests: TaskTracker,
 }
 
 #[derive(Default)]
@@ -127,13 +131,16 @@ impl Audit {
     }
 
     fn start_backends(rules: Rules, options: &Options, sink: Option<Sink>, group: &Group) -> Result<Self, StartError> {
+        let requests = TaskTracker::new();
+        let stop = stop_after(requests.clone(), group);
+
         let mut backends = Vec::new();
         if let Some(path) = &options.audit_log_path {
             let queue_options = options.log().map_err(StartError::Flag)?;
             let files =
                 log::Files::open(path, options).map_err(|source| StartError::Log { path: path.clone(), source })?;
             let (backend, entries) = Backend::new("log", queue_options);
-            group.spawn("audit-log", log::run(files, entries, group.token()));
+            group.spawn("audit-log", log::run(files, entries, stop.clone()));
             backends.push(backend);
         }
         if let Some(path) = &options.audit_webhook_config_file {
@@ -141,16 +148,16 @@ impl Audit {
             let webhook =
                 webhook::Webhook { client: Client::external(), target: Target::of_kubeconfig(path)?, sending };
             let (backend, entries) = Backend::new("webhook", queue_options);
-            group.spawn("audit-webhook", webhook::run(webhook, entries, group.token()));
+            group.spawn("audit-webhook", webhook::run(webhook, entries, stop.clone()));
             backends.push(backend);
         }
-        let retained = sink.map(|sink| Retained::start(&sink, matches!(rules, Rules::BuiltIn), group));
+        let retained = sink.map(|sink| Retained::start(&sink, matches!(rules, Rules::BuiltIn), group, &stop));
 
         if backends.is_empty() && retained.is_none() {
             tracing::warn!("no audit event is recorded; set `records: audit-size`, audit-log-path or an audit webhook");
             return Ok(Self::default());
         }
-        Ok(Self { inner: Some(Arc::new(Inner { rules, backends, retained })) })
+        Ok(Self { inner: Some(Arc::new(Inner { rules, backends, retained, requests })) })
     }
 
     /// Starts the record of a request, if auditing is enabled or the request uses impersonation.
@@ -161,7 +168,7 @@ impl Audit {
             None => return None,
         };
         let client = ClientInfo::of(request.uri(), request.headers(), request.extensions());
-        Some(Arc::new(Record { inner, state: Mutex::new(State::new(client)) }))
+        Some(Arc::new(Record::new(inner, client)))
     }
 
     /// Whether a request needs no record unless it is refused. A record would cost several percent of a cached read.
@@ -185,7 +192,7 @@ impl Audit {
         }
 
         let client = ClientInfo::of(&parts.uri, &parts.headers, &parts.extensions);
-        let record = Record { inner, state: Mutex::new(State::new(client)) };
+        let record = Record::new(inner, client);
         record.evaluate(user, info);
         {
             let mut state = record.state.lock();
@@ -197,6 +204,21 @@ impl Audit {
         }
         record.reach(if user.is_some() { Stage::ResponseComplete } else { Stage::ResponseStarted }).await;
     }
+}
+
+/// Returns the token that stops the backends. They must outlast the requests that a stopping server still completes.
+fn stop_after(requests: TaskTracker, group: &Group) -> CancellationToken {
+    let stop = CancellationToken::new();
+    let guard = stop.clone().drop_guard();
+    let stopping = group.token();
+
+    group.spawn("audit-drain", async move {
+        stopping.cancelled().await;
+        requests.close();
+        let _ = clock::timeout(crate::limits::DRAIN.saturating_sub(backend::LINGER), requests.wait()).await;
+        drop(guard);
+    });
+    stop
 }
 
 impl Inner {
@@ -214,6 +236,7 @@ impl Inner {
 pub(crate) struct Record {
     inner: Arc<Inner>,
     state: Mutex<State>,
+    _in_flight: TaskTrackerToken,
 }
 
 struct State {
@@ -242,7 +265,7 @@ pub(crate) fn current() -> Option<Arc<Record>> {
 /// Runs `work` and returns the audit annotations that it added, for tests.
 #[cfg(test)]
 pub(crate) async fn noted<F: Future>(work: F) -> (F::Output, std::collections::BTreeMap<String, String>) {
-    let record = Arc::new(Record { inner: Arc::default(), state: Mutex::new(State::new(ClientInfo::default())) });
+    let record = Arc::new(Record::new(Arc::default(), ClientInfo::default()));
     let output = record.during(work).await;
     let notes = record.state.lock().event.annotations.clone();
     (output, notes)
@@ -301,6 +324,19 @@ pub(crate) fn requested(object: &Value) {
     });
 }
 
+/// Records the name under which the request creates its object, which may be a generated one. With a policy file,
+/// events stay as upstream's, which lack it.
+pub(crate) fn creating(resource: &str, name: &str) {
+    let _ = CURRENT.try_with(|record| {
+        if matches!(record.inner.rules, Rules::BuiltIn)
+            && let Some(object) = &mut record.state.lock().event.object_ref
+            && object.resource == resource
+        {
+            name.clone_into(&mut object.name);
+        }
+    });
+}
+
 /// Records the patch in the request body.
 pub(crate) fn patched(patch: &Arc<Value>) {
     change(|state| {
@@ -330,13 +366,7 @@ impl State {
     }
 
     fn origin(&self) -> Origin {
-        if self.event.impersonated_user.is_some() {
-            Origin::Impersonation
-        } else if self.client.is_remote() {
-            Origin::Network
-        } else {
-            Origin::InProcess
-        }
+        if self.event.impersonated_user.is_some() { Origin::Impersonation } else { self.client.origin() }
     }
 
     fn refuse(&mut self, status: &Status) {
@@ -359,6 +389,10 @@ impl State {
 }
 
 impl Record {
+    fn new(inner: Arc<Inner>, client: ClientInfo) -> Self {
+        Self { _in_flight: inner.requests.token(), inner, state: Mutex::new(State::new(client)) }
+    }
+
     /// Runs `work` with this as the task's current record.
     pub async fn during<F: Future>(self: &Arc<Self>, work: F) -> F::Output {
         CURRENT.scope(Arc::clone(self), work).await

@@ -50,10 +50,10 @@ struct Overflow {
 }
 
 impl Retained {
-    pub fn start(sink: &Sink, has_budgets: bool, group: &Group) -> Self {
+    pub fn start(sink: &Sink, has_budgets: bool, group: &Group, stop: &CancellationToken) -> Self {
         let start = |name| {
             let (backend, entries) = Backend::new(name, QUEUE_OPTIONS);
-            group.spawn("audit-kept", run(Arc::clone(sink), entries, group.token()));
+            group.spawn("audit-kept", run(Arc::clone(sink), entries, stop.clone()));
             backend
         };
         let overflow = has_budgets.then(|| Overflow { backend: start("overflow"), budgets: Mutex::default() });
@@ -89,7 +89,7 @@ impl Retained {
 async fn run(sink: Sink, mut entries: mpsc::Receiver<Entry>, stop: CancellationToken) {
     let mut is_failing = false;
     while let Some(first) = next(&mut entries, &stop).await {
-        let events = gather(first, &mut entries).await;
+        let events = gather(first, &mut entries, &stop).await;
         let sink = Arc::clone(&sink);
         let stored = tokio::task::spawn_blocking(move || sink(&events)).await.map_err(io::Error::other).flatten();
         if let (Err(error), false) = (&stored, is_failing) {
@@ -99,7 +99,7 @@ async fn run(sink: Sink, mut entries: mpsc::Receiver<Entry>, stop: CancellationT
     }
 }
 
-async fn gather(first: Entry, entries: &mut mpsc::Receiver<Entry>) -> Vec<(i64, Bytes)> {
+async fn gather(first: Entry, entries: &mut mpsc::Receiver<Entry>, stop: &CancellationToken) -> Vec<(i64, Bytes)> {
     let stamped = |entry: Entry| (super::now().as_nanosecond() as i64, entry.text);
     let deadline = clock::now() + GATHER;
     let mut bytes = first.text.len();
@@ -111,7 +111,7 @@ async fn gather(first: Entry, entries: &mut mpsc::Receiver<Entry>) -> Vec<(i64, 
                 bytes += entry.text.len();
                 events.push(stamped(entry));
             }
-            Err(_) if clock::now() >= deadline => break,
+            Err(_) if clock::now() >= deadline || stop.is_cancelled() => break,
             Err(_) => clock::sleep(POLL).await,
         }
     }
