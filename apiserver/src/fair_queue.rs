@@ -38,6 +38,12 @@ impl FairQueue {
 
     /// Waits for the turn of the user's tenant. Dropping the future leaves the queue.
     pub async fn turn(&self, user: &UserInfo) -> Turn<'_> {
+        self.weighted_turn(user, 1).await
+    }
+
+    /// As [`Self::turn`], for work that takes `weight` slots, or all of its tenant's if those are fewer.
+    pub(crate) async fn weighted_turn(&self, user: &UserInfo, weight: usize) -> Turn<'_> {
+        let weight = u32::try_from(weight.min(self.slots_per_tenant)).unwrap_or(u32::MAX);
         let tenant = tenant_of(user);
         let tenant_slots = {
             let mut tenants = self.tenants.lock();
@@ -48,8 +54,8 @@ impl FairQueue {
         };
         let mut turn = Turn { queue: self, tenant, tenant_slot: None, slot: None };
         // Acquiring fails only on a closed semaphore, and these are never closed.
-        turn.tenant_slot = tenant_slots.acquire_owned().await.ok();
-        turn.slot = self.slots.acquire().await.ok();
+        turn.tenant_slot = tenant_slots.acquire_many_owned(weight).await.ok();
+        turn.slot = self.slots.acquire_many(weight).await.ok();
         turn
     }
 

@@ -15,6 +15,11 @@ pub const BODY_DEADLINE: Duration = Duration::from_secs(30);
 pub const BODIES_BYTES: usize = 128 * 1024 * 1024;
 /// Minimum charge of a body against [`BODIES_BYTES`], for its task and buffers. This also bounds the number of bodies.
 pub const BODY_COST: usize = 8 * 1024;
+/// Fields and list items that large writes have decoded at once. A tenant gets half, which is about the costliest pod.
+/// A larger write takes that half, and further ones wait. Nodes have a second budget of this size.
+pub(crate) const DECODED_VALUES: usize = 260_000;
+/// A write with fewer values, in its body and its stored object together, does not wait for that budget.
+pub(crate) const DECODED_CHARGED_FROM: usize = 1_024;
 /// Bytes of responses to reads that are encoded but not yet sent: an eighth of the memory, within this range.
 pub(crate) const RESPONSES_BYTES: std::ops::RangeInclusive<usize> = 128 << 20..=1 << 30;
 /// A streamed list, or the initial objects of a watch, are charged at most one part in this many of that budget, so that
@@ -278,6 +283,9 @@ pub const CLEANUPS: usize = 5;
 /// Combined tolerations of a pod and its RuntimeClass up to which redundant ones are removed. The comparison is
 /// quadratic, and a body can hold a hundred thousand.
 pub const MERGED_TOLERATIONS: usize = 1000;
+
+/// Requests and limits that LimitRanges may add to one pod. Each default is copied into each container.
+pub(crate) const LIMIT_RANGE_DEFAULTS: usize = 20_000;
 
 /// Maximum age of cached node and pod metrics. Agents sample at the same interval.
 pub const USAGE_AGE: Duration = Duration::from_secs(10);

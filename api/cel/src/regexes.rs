@@ -38,11 +38,14 @@ pub(crate) fn literal(pattern: &str, others: usize, weight: &mut usize) -> Resul
     pattern::check_weight(*weight).map_err(|error| error.to_string())?;
     let within = |size: usize| pattern::compile(pattern, size).map(|regex| (regex, 2 * size + PATTERN_CACHE_BYTES));
     let most = PATTERN_BYTES_MAX / (others + 1);
-    let compiled = match within(REGEX_SMALL_BYTES.min(most)) {
-        Err(PatternError::TooLarge(_)) if most > REGEX_SMALL_BYTES => within(most),
-        compiled => compiled,
-    };
-    compiled.map_err(|error| error.to_string())
+
+    let mut size = REGEX_SMALL_BYTES;
+    loop {
+        match within(size.min(most)) {
+            Err(PatternError::TooLarge(_)) if size < most => size *= 4,
+            compiled => return compiled.map_err(|error| error.to_string()),
+        }
+    }
 }
 
 /// Caches non-literal patterns for one evaluation.

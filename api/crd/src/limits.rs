@@ -32,3 +32,10 @@ pub const DEFAULT_VALUES_MAX: usize = pintle_api::limits::VALUES_MAX;
 
 /// Most bytes of names and strings that defaulting may add to one object: more than can be stored.
 pub(crate) const DEFAULT_BYTES_MAX: usize = 2 << 20;
+
+/// Estimated memory of the regular expressions of one CRD, in the `pattern` keywords and rules of all its versions. A
+/// stored CRD with more can be updated, but cannot grow.
+pub(crate) const PATTERNS_BYTES_MAX: usize = 128 << 20;
+
+/// What an ordinary `pattern` costs of that limit. Equal ones in one version count once.
+pub(crate) const PATTERN_COST_BYTES: usize = 64 * 1024;

@@ -5,11 +5,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use pintle_api::amounts::{Amounts, Side, asked};
+use pintle_api::limits::FIELD_ERRORS_MAX;
 use pintle_api::quantity::Quantity;
 use pintle_api::status::Status;
 use serde_json::{Value, json};
 
 use super::{Chain, child, forbidden};
+use crate::limits::LIMIT_RANGE_DEFAULTS;
 use crate::storage::lister::{LIMIT_RANGES, is_terminating, items, text};
 use crate::types::{Operation, Review};
 
@@ -34,6 +36,7 @@ fn limits<'a>(range: &'a Value, of: &'a str) -> impl Iterator<Item = &'a Value> 
 }
 
 pub(super) fn complete(chain: &Chain, review: &mut Review<'_>) -> Result<(), Status> {
+    let mut total = 0;
     for range in ranges(chain, review) {
         let (mut requests, mut most) = (Amounts::default(), Amounts::default());
         for limit in limits(&range, "Container") {
@@ -47,6 +50,10 @@ pub(super) fn complete(chain: &Chain, review: &mut Review<'_>) -> Result<(), Sta
                 let name = text(container, "/name").to_owned();
                 for (field, word, defaults) in [("requests", "request", &requests), ("limits", "limit", &most)] {
                     let added = fill(container, field, defaults);
+                    total += added.len();
+                    if total > LIMIT_RANGE_DEFAULTS {
+                        return Err(too_many_defaults());
+                    }
                     if !added.is_empty() {
                         said.push(format!("{} {word} for {what} {name}", added.join(", ")));
                     }
@@ -60,6 +67,13 @@ pub(super) fn complete(chain: &Chain, review: &mut Review<'_>) -> Result<(), Sta
         }
     }
     Ok(())
+}
+
+fn too_many_defaults() -> Status {
+    Status::too_large_because(format!(
+        "LimitRanges would add more than {LIMIT_RANGE_DEFAULTS} requests and limits to the pod; \
+         use fewer containers or fewer defaults"
+    ))
 }
 
 /// Adds the missing `defaults` to a container's requests or limits, and returns their resource names.
@@ -87,8 +101,7 @@ pub(super) fn check(chain: &Chain, review: &Review<'_>) -> Result<(), Status> {
             "pods" => check_pod(&range, &review.object, &mut errors),
             _ => check_claim(&range, &review.object, &mut errors),
         }
-        let mut seen = BTreeSet::new();
-        errors.retain(|error| seen.insert(error.clone()));
+        condense(&mut errors);
         match &errors[..] {
             [] => (),
             [error] => return Err(forbidden(review, error)),
@@ -96,6 +109,12 @@ pub(super) fn check(chain: &Chain, review: &Review<'_>) -> Result<(), Status> {
         }
     }
     Ok(())
+}
+
+/// Removes repeated errors, and those beyond the limit.
+fn condense(errors: &mut Vec<String>) {
+    let mut seen = BTreeSet::new();
+    errors.retain(|error| seen.len() < FIELD_ERRORS_MAX && seen.insert(error.clone()));
 }
 
 /// Requests and limits, to be checked against the LimitRange items of one type.
@@ -111,6 +130,12 @@ fn check_pod(range: &Value, pod: &Value, errors: &mut Vec<String>) {
             let amounts = |pointer| Amounts::at(container, pointer);
             let (requests, limits) = (amounts("/resources/requests"), amounts("/resources/limits"));
             Requirements { of: "Container", requests, limits }.check(limit, errors);
+
+            // Each container can violate each constraint.
+            condense(errors);
+            if errors.len() == FIELD_ERRORS_MAX {
+                return;
+            }
         }
     }
     for limit in limits(range, "Pod") {

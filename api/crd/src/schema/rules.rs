@@ -4,6 +4,8 @@
 //! budget, and only for objects that have the schema's types. A transition rule (one that uses `oldSelf`) applies to
 //! values whose old value is known; see [`Pair`].
 
+use std::cell::LazyCell;
+
 use pintle_api::status::{ErrorKind, FieldError, Path};
 use pintle_api::tree;
 use pintle_cel::limits::OBJECT_COST_MAX;
@@ -51,13 +53,32 @@ impl Rules {
         }
         let types = cel::Schema::from_openapi(schema, "selfType", is_resource);
         let min_size = types.as_ref().map(|types| types.min_size);
-        let types = types.unwrap_or_else(cel::Schema::any);
-        let plain = Environment::new().variable("self", types.clone());
-        let environments =
-            [plain.clone().variable("oldSelf", types.clone()), plain.optional_variable("oldSelf", types)];
+        let environments = environments(types);
         let list = rules.iter().map(|rule| Rule::compile(rule, schema, &environments)).collect();
         Some(Self { list, min_size })
     }
+
+    /// Estimates the memory of each rule of `schema` that may have regular expressions. Keeps none of them compiled.
+    pub fn pattern_bytes(schema: &Value, is_resource: bool) -> impl Iterator<Item = usize> {
+        let may_have_patterns = |rule: &&Value| {
+            let expressions = [tree::text(rule, "/rule"), tree::text(rule, "/messageExpression")];
+            expressions.iter().any(|text| text.contains("matches") || text.contains("find"))
+        };
+        let environments =
+            LazyCell::new(move || environments(cel::Schema::from_openapi(schema, "selfType", is_resource)));
+
+        tree::list(schema, "/x-kubernetes-validations").iter().filter(may_have_patterns).map(move |rule| {
+            let rule = Rule::compile(rule, schema, &environments);
+            rule.program.iter().chain(rule.message_program.iter().flatten()).map(Program::bytes).sum()
+        })
+    }
+}
+
+/// The environments of rules without and with `optionalOldSelf`.
+fn environments(types: Option<cel::Schema>) -> [Environment; 2] {
+    let types = types.unwrap_or_else(cel::Schema::any);
+    let plain = Environment::new().variable("self", types.clone());
+    [plain.clone().variable("oldSelf", types.clone()), plain.optional_variable("oldSelf", types)]
 }
 
 impl Rule {

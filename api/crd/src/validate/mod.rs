@@ -9,6 +9,7 @@ mod conversion;
 mod defaults;
 mod names;
 mod openapi;
+mod patterns;
 mod props;
 mod rule_form;
 mod rules;
@@ -147,6 +148,10 @@ fn metadata(errors: Vec<FieldError>) -> impl Iterator<Item = FieldError> {
 
 /// Validates a new CRD, including its metadata.
 pub fn create(crd: &Value) -> Vec<FieldError> {
+    if let Err(error) = patterns::check(crd, None) {
+        return vec![error];
+    }
+
     let mut errors = Errors::default();
     errors.extend(kind().into_iter().flat_map(|kind| metadata(validate::create(kind, crd))));
     let wanted = format!("{}.{}", tree::text(crd, "/spec/names/plural"), tree::text(crd, "/spec/group"));
@@ -161,6 +166,10 @@ pub fn create(crd: &Value) -> Vec<FieldError> {
 
 /// Validates an update of a CRD, including its metadata.
 pub fn update(new: &Value, old: &Value) -> Vec<FieldError> {
+    if let Err(error) = patterns::check(new, Some(old)) {
+        return vec![error];
+    }
+
     let mut errors = Errors::default();
     errors.extend(kind().into_iter().flat_map(|kind| metadata(validate::update(kind, new, old))));
     spec::check(new, &Leniency::of(new, old), &mut errors);

@@ -8,6 +8,7 @@
 //! A body is read before its request takes a permit ([`Throttle::bodies`]), so a slow sender holds none. Everything is
 //! released when the request or stream ends, for whatever reason.
 
+pub(crate) mod decoded;
 pub(crate) mod fairness;
 mod levels;
 mod metrics;
@@ -27,6 +28,7 @@ use crate::protocol::request::Query;
 use crate::protocol::response_body::{self, Buffered, MustBeRead};
 use crate::types::{RequestInfo, Response, UserInfo};
 use crate::{limits, memory};
+use decoded::DecodedBudget;
 use fairness::Fairness;
 pub use metrics::{Flows, Running};
 use node_queue::NodeQueue;
@@ -66,6 +68,7 @@ pub struct Throttle {
     responses: Arc<Shares>,
     responses_bytes: usize,
     streams: Arc<Shares>,
+    pub(crate) decoded: DecodedBudget,
     pub(crate) fairness: Fairness,
     pub(crate) nodes: NodeQueue,
     pub(crate) pacer: Pacer,
@@ -103,6 +106,7 @@ impl Throttle {
             long: Arc::new(Shares::new(limits::LONG_RUNNING, 0)),
             long_of_nodes: Arc::new(Shares::new(limits::NODE_WATCHES, 0).at_most_per_user(limits::WATCHES_PER_NODE)),
             bodies: shares(limits::BODIES_BYTES),
+            decoded: DecodedBudget::new(),
             fairness: Fairness::new(flows),
         }
     }
@@ -218,5 +222,25 @@ mod tests {
         assert_eq!(nodes.len(), 5000 * 50);
         assert_eq!(watches("greedy", NODES_GROUP, usize::MAX).len(), limits::WATCHES_PER_NODE);
         assert_eq!(watches("ann", "dev", usize::MAX).len(), limits::LONG_RUNNING / 2);
+    }
+
+    #[test]
+    fn requests_of_one_user_stop_exactly_at_their_limits() {
+        let throttle = Throttle::new(Flows::default());
+        let user = UserInfo { name: "ann".into(), ..UserInfo::default() };
+        let share = |total: usize| (total - total / limits::NODES_PART) / 2;
+
+        for (class, total) in [(Class::Mutating, limits::MUTATING), (Class::Read, limits::READING)] {
+            let mut permits: Vec<_> = std::iter::from_fn(|| throttle.enter(class, &user).ok()).take(total).collect();
+            assert_eq!(permits.len(), share(total));
+            permits.pop();
+            assert!(throttle.enter(class, &user).is_ok());
+        }
+
+        let total = limits::BODIES_BYTES / limits::BODY_COST;
+        let mut bodies: Vec<_> = std::iter::from_fn(|| throttle.body(&user).ok()).take(total).collect();
+        assert_eq!(bodies.len(), share(total));
+        bodies.pop();
+        assert!(throttle.body(&user).is_ok());
     }
 }

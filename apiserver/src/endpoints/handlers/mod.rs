@@ -36,7 +36,7 @@ use crate::auth::{audit, authz};
 use crate::context::Ctx;
 use crate::endpoints::call::Call;
 use crate::endpoints::flow_control::node_queue::Admitted;
-use crate::endpoints::flow_control::{Charge, Class, MatchedUids, Throttle, pacer};
+use crate::endpoints::flow_control::{Charge, Class, MatchedUids, Throttle, decoded, pacer};
 use crate::endpoints::metrics::{Metrics, RequestLabels};
 use crate::endpoints::mounts::{Access, Mounts};
 use crate::endpoints::{discovery, health, resource_metrics};
@@ -227,16 +227,21 @@ impl Handler {
             self.throttle.pacer.wait().await;
         }
         // Streams read their bodies as they go.
-        let (body, body_share) = match class {
+        let (body, body_share, values) = match class {
             Class::Mutating => {
                 let mut share = self.throttle.body(&user)?;
-                (Body::from(body::receive(body, &mut share).await?), Some(share))
+                let bytes = body::receive(body, &mut share).await?;
+                let values = decoded::values_of_body(&negotiate::content_type(&parts.headers), &bytes);
+                (Body::from(bytes), Some(share), values + self.stored_values(&info))
             }
-            Class::Read | Class::LongRunning => (body, None),
+            Class::Read | Class::LongRunning => (body, None, 0),
         };
         // Health probes bypass the limits: an overloaded server must report its health, not 429.
         let permit = if request::probe(&info.path).is_some() { None } else { Some(self.throttle.enter(class, &user)?) };
         let route = self.ctx.aggregation.route(&self.ctx.cache, &info);
+        // This comes before the seat, so that a waiting write holds none.
+        let is_decoded_here = info.is_resource && route.is_none() && mount.is_none();
+        let _decoded = if is_decoded_here { self.throttle.decoded.reserve(&user, values).await } else { None };
         let _seat = match class {
             // Aggregated requests take no seat, however long they last. Neither do mounts, whose own API calls take
             // seats.
@@ -271,6 +276,20 @@ impl Handler {
             Some(permit) if class == Class::LongRunning || is_aggregated => permit.until_end_of(response),
             _ => response,
         })
+    }
+
+    /// The values of the object that a write addresses, if it exists.
+    fn stored_values(&self, info: &RequestInfo) -> usize {
+        let kinds = self.ctx.registry.kinds();
+        let Some(kind) = kinds.by_resource(&info.api_group, &info.version, &info.resource) else { return 0 };
+        if info.name.is_empty() || !kind.is_stored() {
+            return 0;
+        }
+
+        // A request for a Namespace has that as its namespace.
+        let namespace =
+            if (kind.group(), kind.resource()) == ("", "namespaces") { "" } else { info.namespace.as_str() };
+        self.ctx.cache.get(kind, namespace, &info.name).map_or(0, |object| decoded::values_of_object(&object))
     }
 
     async fn authenticate(&self, parts: &http::request::Parts) -> Result<UserInfo, Status> {
