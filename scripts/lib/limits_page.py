@@ -9,6 +9,9 @@ from typing import Any
 
 SECTIONS = {
     "API requests": ["apiserver/src", "apiserver/src/subresources/node_session"],
+    "Authorization": ["apiserver/src/auth/authz/chain"],
+    "Audit": ["apiserver/src/auth/audit"],
+    "Revocation": ["apiserver/src/endpoints/edge/revocation", "cluster/src/revocation"],
     "Objects, patches and regular expressions": ["api/src"],
     "Custom resources": ["api/crd/src"],
     "CEL": ["api/cel/src"],

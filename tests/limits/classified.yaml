@@ -58,24 +58,85 @@
 - test: node/dataplane/src/ingress/tenant_tests.rs budget_holds_an_exact_number_of_ingresses_in_any_order
   limits:
     api: INGRESS_BUDGET_BYTES
-
-- reason: A user can reach these, but only with running pods, traffic through a node, devices or an ACME server, which this suite lacks. They restrict
-    what is done with an object, not whether it is stored.
+- test: apiserver/src/endpoints/flow_control/decoded.rs decoded_values_stop_exactly_at_their_limit
   limits:
-    observability/collector: SERIES NODE_SERIES NAMESPACE_SERIES APPLICATION_SERIES CHURN_BUDGETS NAMESPACE_TARGETS POD_SCRAPE_BYTES SERIES_BYTES
-      SCRAPE_PATH_BYTES COPIED_LABELS CLUSTER_RULE_SERIES ALERT_BYTES
-    observability/logs/src/logql: ROW_BYTES
-    observability/metrics/src/tsdb: LABELS KEY_BYTES SERIES
+    apiserver: DECODED_VALUES DECODED_CHARGED_FROM
+- test: apiserver/src/endpoints/flow_control/mod.rs requests_of_one_user_stop_exactly_at_their_limits
+  limits:
+    apiserver: BODIES_BYTES MUTATING READING
+- test: apiserver/src/endpoints/flow_control/mod.rs watches_of_5000_nodes_fit_and_leave_capacity_for_users
+  limits:
+    apiserver: LONG_RUNNING WATCHES_PER_NODE
+- test: observability/collector/src/apps/discover.rs paths_and_copied_labels_stop_exactly_at_their_limits
+  limits:
+    observability/collector: SCRAPE_PATH_BYTES COPIED_LABELS
+- test: observability/collector/src/databases/budget.rs series_and_churn_stop_exactly_at_their_limits
+  limits:
+    observability/collector: NAMESPACE_SERIES APPLICATION_SERIES CHURN_BUDGETS
+- test: observability/collector/src/databases/samples.rs node_series_stop_exactly_at_their_limit
+  limits:
+    observability/collector: NODE_SERIES
+- test: observability/metrics/src/tsdb/key.rs labels_and_key_bytes_stop_exactly_at_their_limits
+  limits:
+    observability/metrics/src/tsdb: LABELS KEY_BYTES
+- test: observability/logs/src/archive/find.rs streams_and_lines_stop_exactly_at_their_limits
+  limits:
     observability/logs/src/archive: FOUND_STREAMS FOUND_LINES
-    node/dataplane: HTTP_HEADERS DNS_QUERY_BYTES DNS_ALIASES ENDPOINTS_PER_PORT
-    node: MAX_PODS CLONE_DEPTH PROBE_REDIRECTS SECRET_VOLUME_BYTES
-    scheduler/src/plugins/devices: CLAIM_DEVICES CONSUMERS POD_DEVICES POD_SELECTOR_BYTES CYCLE_STEPS
-    controllers: ACME_HOSTS ACME_CLUSTER_ORDERS ACME_NAMESPACE_ORDERS ENDPOINTS_ADDRESSES MIRRORED_GROUPS MIRRORED_METADATA_BYTES GATEWAY_OWNERS_BYTES
+- test: observability/logs/src/logql/pipeline.rs extracted_labels_stop_exactly_at_their_limit
+  limits:
+    observability/logs/src/logql: ROW_BYTES
+- test: controllers/src/acme/plan.rs hosts_stop_exactly_at_their_limit
+  limits:
+    controllers: ACME_HOSTS
+- test: controllers/src/acme/budget.rs order_budget_enforces_namespace_and_account_limits
+  limits:
+    controllers: ACME_CLUSTER_ORDERS ACME_NAMESPACE_ORDERS
+- test: controllers/src/endpoints/plan.rs addresses_stop_exactly_at_their_limit
+  limits:
+    controllers: ENDPOINTS_ADDRESSES
+- test: controllers/src/endpointslicemirroring/plan.rs groups_and_metadata_stop_exactly_at_their_limits
+  limits:
+    controllers: MIRRORED_GROUPS MIRRORED_METADATA_BYTES
+- test: controllers/src/gateways/tests.rs host_owners_stop_exactly_at_their_limit
+  limits:
+    controllers: GATEWAY_OWNERS_BYTES
+- test: node/dataplane/src/endpoints.rs endpoints_stop_exactly_at_their_limit
+  limits:
+    node/dataplane: ENDPOINTS_PER_PORT
+- test: node/dataplane/src/dns/mod.rs aliases_stop_exactly_at_their_limit
+  limits:
+    node/dataplane: DNS_ALIASES
+- test: node/src/pods/probes.rs redirects_stop_exactly_at_their_limit
+  limits:
+    node: PROBE_REDIRECTS
+- test: node/src/volumes/copy.rs depth_stops_exactly_at_its_limit
+  limits:
+    node: CLONE_DEPTH
+- test: scheduler/src/plugins/devices/tests/allocator.rs devices_and_selectors_stop_exactly_at_their_limits
+  limits:
+    scheduler/src/plugins/devices: CLAIM_DEVICES POD_DEVICES POD_SELECTOR_BYTES
+- test: scheduler/src/plugins/devices/tests/claims.rs a_claim_takes_256_consumers_with_those_on_their_way
+  limits:
+    scheduler/src/plugins/devices: CONSUMERS
+- test: scheduler/src/plugins/devices/steps.rs steps_of_the_first_node_stop_exactly_at_half_of_the_cycle
+  limits:
+    scheduler/src/plugins/devices: CYCLE_STEPS
+- test: node/dataplane/src/dns/mod.rs tcp_queries_stop_exactly_at_their_limit
+  limits:
+    node/dataplane: DNS_QUERY_BYTES
+
+- reason: A user can reach these, but only with running pods, traffic through a node or very many series, which this suite lacks. They restrict what is
+    done with an object, not whether it is stored.
+  limits:
+    observability/collector: SERIES NAMESPACE_TARGETS POD_SCRAPE_BYTES SERIES_BYTES CLUSTER_RULE_SERIES ALERT_BYTES
+    observability/metrics/src/tsdb: SERIES
+    node/dataplane: HTTP_HEADERS
+    node: MAX_PODS SECRET_VOLUME_BYTES
 
 - reason: These bound concurrent load, not one input. The same request succeeds later, and nothing is stored.
   limits:
-    apiserver: BODIES_BYTES RESPONSES_BYTES CONNECTIONS CONNECTIONS_PER_ADDRESS STREAMS MUTATING READING SEATS LONG_RUNNING NODE_WATCHES
-      WATCHES_PER_NODE WATCHER_EVENTS WATCHER_BYTES WATCHER_SWEEP_BYTES PAST_WATCHES
+    apiserver: RESPONSES_BYTES CONNECTIONS CONNECTIONS_PER_ADDRESS STREAMS SEATS NODE_WATCHES
+      WATCHER_EVENTS WATCHER_BYTES WATCHER_SWEEP_BYTES PAST_WATCHES
     store: WATCHERS WATCHERS_PER_STREAM RANGES_WAITING RANGES_WAITING_OF_FLOW RESPONSES_BYTES RESPONSES_BYTES_PER_CONNECTION SNAPSHOTS CONNECTIONS
       STREAMS_PER_CONNECTION UNREADABLE CONTROL_FRAMES
     observability/collector: QUERIES TENANT_QUERIES TENANT_QUERIES_QUEUED

@@ -36,7 +36,7 @@ def value(limit: str) -> int:
     known = constants(ROOT / module if module.endswith(".rs") else files()[module])
     if known[name].startswith("pintle_api::limits::"):
         return value(known[name].replace("pintle_api::limits::", "api:"))
-    return number(known[name].replace("i64::MAX", str(2**63 - 1)), known)
+    return number(known[name].replace("i64::MAX", str(2**63 - 1)).replace("i32::MAX", str(2**31 - 1)), known)
 
 
 def problems(tested: set[str]) -> Iterator[str]:

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import wraps
 from typing import Any
 
 from servers import JSON, Response, Server, until
@@ -96,6 +97,15 @@ def case(limits: str, refusal: str | None, search: range | None = None) -> Calla
         CASES.append(Case(attempt, limits.split(), refusal, search))
         return attempt
     return register
+
+
+def scenario(check: Callable[[Trial], None]) -> None:
+    """Registers a check that has no boundary, and runs once."""
+    @wraps(check)
+    def attempt(trial: Trial, _size: int) -> str:
+        check(trial)
+        return ""
+    CASES.append(Case(attempt, [], None, None))
 
 
 def nested(levels: int, key: str = "a") -> Object:

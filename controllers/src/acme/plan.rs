@@ -320,4 +320,15 @@ mod tests {
         let ingress: Ingress = serde_json::from_value(ingress).expect("ingress");
         assert_eq!(wishes(vec![Site::of_ingress(&ingress)]).into_keys().collect::<Vec<_>>(), [Key::new("a", "web")]);
     }
+
+    #[test]
+    fn hosts_stop_exactly_at_their_limit() {
+        let most = limits::ACME_HOSTS;
+        let names: Vec<String> = (0..=most).map(|index| format!("h{index}.test")).collect();
+        let hosts: Vec<&str> = names.iter().map(String::as_str).collect();
+
+        let outcomes = [most - 1, most, most + 1].map(|size| judged(&[("a", &hosts[..size])], None, 0).remove(0));
+        let refusal = format!("Secret s is for {} hosts; name 1 to {most}", most + 1);
+        assert_eq!(outcomes, [Ok(true), Ok(true), Err(refusal)]);
+    }
 }

@@ -213,4 +213,16 @@ mod tests {
         let sizes: Vec<_> = groups.iter().map(|group| (group.ports.len(), group.ready.len())).collect();
         assert_eq!(sizes, [(1, 1), (1, 2)]);
     }
+
+    #[test]
+    fn addresses_stop_exactly_at_their_limit() {
+        let service = service(json!([{"port": 80}]));
+        let most = limits::ENDPOINTS_ADDRESSES;
+        for size in most - 1..=most + 1 {
+            let pods: Vec<_> = (0..size).map(|i| pod("p", &format!("10.1.{}.{}", i / 250, i % 250), true)).collect();
+            let made = plan(&service, &backends(&service, &pods), None).expect("made");
+            assert_eq!(made.subsets.expect("subsets")[0].addresses.as_ref().map(Vec::len), Some(size.min(most)));
+            assert_eq!(made.metadata.annotations.unwrap_or_default().contains_key(OVER_CAPACITY), size > most);
+        }
+    }
 }

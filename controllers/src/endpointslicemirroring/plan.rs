@@ -321,4 +321,21 @@ mod tests {
         assert_eq!(removed("short".to_owned()), 0);
         assert!((400..500).contains(&removed("x".repeat(250_000))));
     }
+
+    #[test]
+    fn groups_and_metadata_stop_exactly_at_their_limits() {
+        let subset = |port: usize| json!({"addresses": [{"ip": format!("fd00::{port}")}], "ports": [{"port": port}]});
+        let removed = |groups: usize, metadata_bytes: usize| {
+            let endpoints = endpoints(json!({}), (1..=groups).map(subset).collect());
+            let mut parent = parent(&endpoints);
+            // The key and the entry itself count 101 bytes.
+            parent.labels = [("a".to_owned(), "x".repeat(metadata_bytes - 101))].into();
+            truncate(&mut copy(&endpoints).groups, &parent)
+        };
+
+        let most = limits::MIRRORED_GROUPS;
+        assert_eq!([most - 1, most, most + 1].map(|groups| removed(groups, 200)), [0, 0, 1]);
+        let most = limits::MIRRORED_METADATA_BYTES / 128;
+        assert_eq!([most - 1, most, most + 1].map(|bytes| removed(128, bytes)), [0, 0, 1]);
+    }
 }

@@ -517,3 +517,19 @@ fn filters_that_connect_elsewhere_are_not_accepted() {
         assert_eq!(reasons(&plan.routes[0].1.parents[0].conditions)["Accepted"], "!UnsupportedValue");
     }
 }
+
+#[test]
+fn host_owners_stop_exactly_at_their_limit() {
+    const ENTRY_BYTES: usize = 256;
+    let count = crate::limits::GATEWAY_OWNERS_BYTES / ENTRY_BYTES;
+    let host = |index: usize, bytes: usize| format!("{index:0width$}", width = bytes - r#""":"b","#.len());
+    let served = |last_bytes| {
+        let mut hosts: Vec<String> = (1..count).map(|index| host(index, ENTRY_BYTES)).collect();
+        hosts.push(host(count, last_bytes));
+        let hosts: Vec<&str> = hosts.iter().map(String::as_str).collect();
+        let objects =
+            hosts.chunks(16).fold(shared_gateway(Some("Strict")), |all, some| all.route("b", for_hosts(some)));
+        served_hosts(&objects.plan()).join(" ").split(' ').count()
+    };
+    assert_eq!([ENTRY_BYTES - 1, ENTRY_BYTES, ENTRY_BYTES + 1].map(served), [count, count, count - 1]);
+}

@@ -327,4 +327,18 @@ mod tests {
             assert_eq!(ready_here(&slices, "n1"), 1);
         }
     }
+
+    #[test]
+    fn endpoints_stop_exactly_at_their_limit() {
+        let most = limits::ENDPOINTS_PER_PORT;
+        for size in most - 1..=most + 1 {
+            let endpoint =
+                |index: usize| json!({ "addresses": [format!("10.244.{}.{}", index / 250, index % 250 + 1)] });
+            let endpoints: Value = (0..size).map(endpoint).collect();
+            let slice =
+                json!({ "metadata": {}, "addressType": "IPv4", "ports": [{ "port": 80 }], "endpoints": endpoints });
+            let slice: EndpointSlice = serde_json::from_value(slice).expect("slice");
+            assert_eq!(Reachable::of(&ServicePort::default(), &[&slice], "n1", "a").cluster.len(), size.min(most));
+        }
+    }
 }

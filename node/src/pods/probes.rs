@@ -627,4 +627,31 @@ mod tests {
             assert!(matches!(result, ProbeResult::Unknown(_)), "{socket}: {result:?}");
         }
     }
+
+    /// As in the kubelet, the limit counts requests, including the first.
+    #[tokio::test]
+    async fn redirects_stop_exactly_at_their_limit() {
+        let most = limits::PROBE_REDIRECTS;
+        for requests in most - 1..=most + 1 {
+            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("bind");
+            let port = listener.local_addr().expect("address").port();
+            let serve = async {
+                for request in 1..=requests.min(most) {
+                    let (mut stream, _) = listener.accept().await.expect("accept");
+                    let mut head = Vec::new();
+                    while !head.ends_with(b"\r\n\r\n") {
+                        head.push(stream.read_u8().await.expect("more of the request"));
+                    }
+                    let status = if request < requests { "302 Found" } else { "200 OK" };
+                    let response = format!("HTTP/1.1 {status}\r\nlocation: /next\r\ncontent-length: 0\r\n\r\n");
+                    stream.write_all(response.as_bytes()).await.expect("write");
+                }
+            };
+
+            let both = async { tokio::join!(http_request("127.0.0.1", port, "/", false, &[]), serve).0 };
+            let result = pintle_base::clock::timeout(Duration::from_secs(60), both).await.expect("in time");
+            let want = if requests <= most { Ok(200) } else { Err(format!("stopped after {most} redirects")) };
+            assert_eq!(result.map(|response| response.status), want);
+        }
+    }
 }

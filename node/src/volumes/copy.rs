@@ -195,10 +195,16 @@ mod tests {
     }
 
     #[test]
-    fn a_tree_that_is_too_deep_is_refused() {
-        let data = tempfile::tempdir().expect("directory");
-        create_dir_all(data.path().join("d/".repeat(limits::CLONE_DEPTH + 2))).expect("made");
-        let error = tree(&data.path().join("d"), &data.path().join("copy"), &|| true).expect_err("too deep");
-        assert!(error.to_string().contains("nested"), "{error}");
+    fn depth_stops_exactly_at_its_limit() {
+        let copy = |depth: usize| {
+            let data = tempfile::tempdir().expect("directory");
+            let source = data.path().join("source");
+            create_dir_all(source.join("d/".repeat(depth))).expect("made");
+            tree(&source, &data.path().join("copy"), &|| true).map_err(|error| error.to_string())
+        };
+
+        let most = limits::CLONE_DEPTH;
+        assert_eq!([most - 1, most].map(copy), [Ok(()), Ok(())]);
+        assert!(copy(most + 1).is_err_and(|error| error.contains("nested")));
     }
 }

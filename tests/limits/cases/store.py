@@ -104,19 +104,28 @@ def password_bytes(trial: Trial, size: int) -> Response:
     return response
 
 
-@case("store:QUOTA_PREFIX_BYTES", "InvalidArgument")
-def quota_prefix_bytes(trial: Trial, size: int) -> str:
+def set_quota(trial: Trial, subject: str) -> str:
     def quota(*arguments: str) -> str:
         command = [PINTLE, "store", "quota", *arguments, f"--endpoints=http://127.0.0.1:{trial.server.port}", f"--command-timeout={REQUEST_SECONDS}s"]
         done = subprocess.run(command, capture_output=True, text=True, timeout=REQUEST_SECONDS)
         return f"exit code {done.returncode}: {done.stderr}" if done.returncode else ""
 
     def check() -> None:
-        assert bool(quota("remove", "q" * size)) == bool(refusal), "the quotas contradict the response"
+        assert bool(quota("remove", subject)) == bool(refusal), "the quotas contradict the response"
 
-    refusal = quota("set", "q" * size, "--keys=1")
+    refusal = quota("set", subject, "--bytes=1000")
     trial.after_restart.append(check)
     return refusal
+
+
+@case("store:QUOTA_PREFIX_BYTES", "the prefix has 1025 bytes, and a quota allows 1024")
+def quota_prefix_bytes(trial: Trial, size: int) -> str:
+    return set_quota(trial, "q" * size)
+
+
+@case("store:QUOTA_PREFIX_BYTES", "the user name has 1025 bytes, and a quota allows 1024")
+def quota_user_bytes(trial: Trial, size: int) -> str:
+    return set_quota(trial, "--of-user=" + "q" * size)
 
 
 def add_learners(trial: Trial, learners: int, urls: int) -> str:

@@ -60,3 +60,13 @@ fn boundaries_of_rules() {
 fn boundaries_of_store() {
     check("store");
 }
+
+#[test]
+fn boundaries_of_fields() {
+    check("fields");
+}
+
+#[test]
+fn boundaries_of_memory() {
+    check("memory");
+}

@@ -819,4 +819,37 @@ mod tests {
         clock::sleep(Duration::from_secs(60)).await;
         UdpSocket::bind(first).await.expect("the port is free");
     }
+
+    #[tokio::test]
+    async fn aliases_stop_exactly_at_their_limit() {
+        let group = Group::new("dns-test");
+        let most = limits::DNS_ALIASES;
+        let name = |length: usize| format!("s{length}.a.svc.cluster.local");
+        let mut chain = vec![("s1".to_owned(), "10-244-0-9.a.pod.cluster.local".to_owned())];
+        chain.extend((1..=most).map(|length| (format!("s{}", length + 1), name(length))));
+        let aliases: Vec<_> = chain.iter().map(|(alias, target)| (alias.as_str(), target.as_str())).collect();
+        let server = with_aliases(&aliases, &settings(0, vec![]), &group).await;
+
+        for length in most - 1..=most + 1 {
+            let want = if length <= most { (ResponseCode::NoError, length + 1) } else { (ResponseCode::ServFail, 0) };
+            assert_eq!(code(&server, &format!("{}.", name(length))).await, want);
+        }
+        group.stop(Duration::from_secs(60)).await.expect("stops");
+    }
+
+    #[tokio::test]
+    async fn tcp_queries_stop_exactly_at_their_limit() {
+        let (address, group) = running(vec![]).await;
+        let most = limits::DNS_QUERY_BYTES;
+        for size in most - 1..=most + 1 {
+            let mut bytes = query("web.default.svc.cluster.local.", RecordType::A);
+            bytes.resize(size, 0);
+            let mut stream = connect(address).await;
+            stream.write_all(&[&(size as u16).to_be_bytes()[..], &bytes].concat()).await.expect("query");
+
+            let response = clock::timeout(Duration::from_secs(60), stream.read_u16()).await.expect("in time");
+            assert_eq!(response.is_ok(), size <= most, "{size}");
+        }
+        group.stop(Duration::from_secs(60)).await.expect("stops");
+    }
 }

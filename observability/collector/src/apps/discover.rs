@@ -188,4 +188,19 @@ mod tests {
             assert!(found(json!({}), scraped(key, value))[0].contains(words), "{key}: {value}");
         }
     }
+
+    #[test]
+    fn paths_and_copied_labels_stop_exactly_at_their_limits() {
+        let most = limits::SCRAPE_PATH_BYTES;
+        for size in most - 1..=most + 1 {
+            let annotations = json!({"prometheus.io/scrape": "true", "prometheus.io/path": "x".repeat(size)});
+            assert_eq!(found(annotations, json!({}))[0].contains("http://"), size <= most, "{size}");
+        }
+
+        let most = limits::COPIED_LABELS;
+        for size in most - 1..=most + 1 {
+            let labels = (0..size).map(|index| (format!("l{index}"), "x".to_owned())).collect();
+            assert_eq!(copied(Some(&labels)).len(), size.min(most));
+        }
+    }
 }

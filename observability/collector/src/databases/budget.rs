@@ -145,4 +145,23 @@ mod tests {
         budgets.release(&rules, "rule");
         assert_eq!(budgets.total, most);
     }
+
+    #[test]
+    fn series_and_churn_stop_exactly_at_their_limits() {
+        let account = Account::Namespace("a".to_owned());
+        let budget = limits::NAMESPACE_SERIES;
+        for (most, budget, per_scrape, refusal) in [
+            (budget, budget, usize::MAX, "budget of"),
+            (limits::CHURN_BUDGETS * budget, budget, budget, "keep changing"),
+            (limits::APPLICATION_SERIES, 2 * limits::APPLICATION_SERIES, usize::MAX, "together"),
+        ] {
+            let admit = |size: usize| {
+                let mut budgets = Budgets::default();
+                let series: Vec<u64> = (0..size as u64).collect();
+                series.chunks(per_scrape).try_for_each(|scrape| budgets.admit(&account, "pod", scrape, 0, budget))
+            };
+            assert_eq!([most - 1, most].map(admit), [Ok(()), Ok(())]);
+            assert!(admit(most + 1).is_err_and(|error| error.contains(refusal)), "{refusal}");
+        }
+    }
 }

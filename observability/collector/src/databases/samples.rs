@@ -161,9 +161,12 @@ mod tests {
     }
 
     #[test]
-    fn a_node_has_a_bounded_number_of_series() {
-        let text: String = (0..limits::NODE_SERIES + 9).map(|number| format!("node_{number} 1\n")).collect();
-        assert_eq!(kept(Some(&text)).len(), limits::NODE_SERIES + NODE_JOBS.len());
+    fn node_series_stop_exactly_at_their_limit() {
+        let most = limits::NODE_SERIES;
+        for size in most - 1..=most + 1 {
+            let text: String = (0..size).map(|number| format!("node_{number} 1\n")).collect();
+            assert_eq!(kept(Some(&text)).len(), size.min(most) + NODE_JOBS.len());
+        }
     }
 
     #[test]

@@ -132,3 +132,25 @@ impl Sink for Scan<'_> {
         (self.0)(found.labels, &mut lines).continue_value().ok_or(Stop::Enough)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn streams_and_lines_stop_exactly_at_their_limits() {
+        let labels = Arc::new(Labels::default());
+        let streams = Streams::default();
+        for count in 1..=FOUND_STREAMS + 1 {
+            let encoded_labels = &count.to_be_bytes();
+            let found = Found { labels: &labels, encoded_labels, file: 0, position: 0, text: &[], lines: &[] };
+            assert_eq!(streams.take(&found).is_ok(), count <= FOUND_STREAMS, "{count}");
+        }
+
+        let mut best = Best::default();
+        for count in 1..=FOUND_LINES + 1 {
+            let entry = Entry { labels: Arc::clone(&labels), at: 0, line: Vec::new() };
+            assert_eq!(best.add((0, 0, count as u64), entry, usize::MAX).is_none(), count <= FOUND_LINES, "{count}");
+        }
+    }
+}

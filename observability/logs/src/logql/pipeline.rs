@@ -331,3 +331,24 @@ impl Template {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn extracted_labels_stop_exactly_at_their_limit() {
+        let stream = Labels::default();
+        for size in ROW_BYTES - 1..=ROW_BYTES + 1 {
+            let mut row = Row {
+                stream: &stream,
+                labels: BTreeMap::new(),
+                line: Cow::default(),
+                unwrapped: None,
+                budget: ROW_BYTES,
+            };
+            row.add("a".to_owned(), "x".repeat(size - 1 - LABEL_OVERHEAD_BYTES));
+            assert_eq!((row.get("a").is_empty(), row.get(ERROR).is_empty()), (size > ROW_BYTES, size <= ROW_BYTES));
+        }
+    }
+}

@@ -82,3 +82,23 @@ pub fn required(matcher: &Matcher) -> Option<&str> {
         _ => None,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn labels_and_key_bytes_stop_exactly_at_their_limits() {
+        for size in limits::LABELS - 1..=limits::LABELS + 1 {
+            let names: Vec<String> = (1..size).map(|index| format!("l{index}")).collect();
+            let labels: Vec<_> = names.iter().map(|name| (name.as_str(), "x")).chain([(NAME, "x")]).collect();
+            assert_eq!(put(&labels, &mut Vec::new()), size <= limits::LABELS, "{size}");
+        }
+
+        for size in limits::KEY_BYTES - 1..=limits::KEY_BYTES + 1 {
+            let mut key = Vec::new();
+            let is_accepted = put(&[(NAME, &"x".repeat(size - NAME.len() - 2))], &mut key);
+            assert_eq!((is_accepted, key.len()), if size <= limits::KEY_BYTES { (true, size) } else { (false, 0) });
+        }
+    }
+}

@@ -65,3 +65,19 @@ impl Steps {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steps_of_the_first_node_stop_exactly_at_half_of_the_cycle() {
+        let fits = |count| {
+            let mut steps = Steps::new(Duration::ZERO);
+            steps.next_node();
+            steps.take_for_selector(count).is_ok()
+        };
+        let most = limits::CYCLE_STEPS / 2;
+        assert_eq!([most - 1, most, most + 1].map(fits), [true, true, false]);
+    }
+}

@@ -380,3 +380,29 @@ fn a_slice_for_all_nodes_is_reached_from_each() {
     world.claim("c", asking(json!({})));
     assert_eq!(world.filter(&pod("p", &["c"])).expect("a claim").1, ["fits", "fits"]);
 }
+
+#[test]
+fn devices_and_selectors_stop_exactly_at_their_limits() {
+    // Divides each size among claims of at most `per_claim`.
+    let check = |most: usize, per_claim: usize, devices: fn(usize) -> Value, refusal: &str| {
+        let reserve = |size: usize| {
+            let world = World::new(1);
+            world.class("gpu", json!({}));
+            world.offer("n0", plain(limits::POD_DEVICES + 1));
+            let names: Vec<String> = (0..size.div_ceil(per_claim)).map(|at| format!("c{at}")).collect();
+            for (at, name) in names.iter().enumerate() {
+                world.claim(name, asking(devices(per_claim.min(size - at * per_claim))));
+            }
+            // Only PreFilter's verdict counts: the search may need several cycles for long selectors.
+            world.filter(&pod("p", &names.iter().map(String::as_str).collect::<Vec<_>>())).err()
+        };
+        assert_eq!([most - 1, most].map(reserve), [None, None], "{refusal}");
+        assert!(reserve(most + 1).is_some_and(|error| error.contains(refusal)), "{refusal}");
+    };
+
+    let counted = |count: usize| json!({"count": count});
+    check(limits::CLAIM_DEVICES, usize::MAX, counted, "exceeds the claim limit");
+    check(limits::POD_DEVICES, limits::CLAIM_DEVICES, counted, "ask for more than");
+    check(limits::POD_DEVICES, 1, counted, "resource claims");
+    check(limits::POD_SELECTOR_BYTES, 10_000, |bytes| selecting(&format!("{:bytes$}", "true")), "the selectors of");
+}

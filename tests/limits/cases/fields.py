@@ -1,0 +1,314 @@
+"""Upstream's bounds on single fields, which are constants in api/src/validate."""
+
+from collections.abc import Callable
+from typing import Any
+
+import yaml  # type: ignore[import]
+from common import ROOT
+from inventory import value
+from servers import Response
+from trials import CORE, MERGE_PATCH, Object, Trial, case, scenario
+
+# The collection, the object, and optionally a status to set afterwards.
+Input = tuple[str, Object] | tuple[str, Object, Object]
+CONTAINER = {"name": "c", "image": "i"}
+TIME = "2026-01-01T00:00:00Z"
+DRIVER = "example.com"
+ADMISSION = "/apis/admissionregistration.k8s.io/v1"
+CERTIFICATES = "/apis/certificates.k8s.io/v1"
+FLOW_CONTROL = "/apis/flowcontrol.apiserver.k8s.io/v1"
+RESOURCE = "/apis/resource.k8s.io/v1"
+STORAGE = "/apis/storage.k8s.io/v1"
+UNUSED_RULE = {"apiGroups": ["unused.example.com"], "apiVersions": ["v1"], "resources": ["things"], "operations": ["CREATE"]}
+
+
+def bound(limit: str, field: str, make: Callable[[int], Input]) -> None:
+    """Registers a case for `MODULE:CONSTANT`, whose refusal must name `field`."""
+    def attempt(trial: Trial, size: int) -> Response:
+        collection, body, *status = make(size)
+        response = trial.create(collection, body)
+        if not status:
+            return response
+        response.ok()
+        return trial.patch(collection, {"status": status[0]}, MERGE_PATCH, "/status")
+
+    module, constant = limit.split(":")
+    attempt.__name__ = f"{module.replace('/', '_')}_{constant.removesuffix('_MAX')}".lower()
+    case(f"api/src/validate/{module}.rs:{constant}", f"^422 .*{field}")(attempt)
+
+
+def namespaced(version: str, resource: str) -> str:
+    return f"/apis/{version}/namespaces/default/{resource}"
+
+
+def names(count: int) -> list[str]:
+    return [f"n{index}" for index in range(count)]
+
+
+def named(count: int, **fields: Any) -> list[Object]:
+    return [{"name": name, **fields} for name in names(count)]
+
+
+def addresses(count: int) -> list[str]:
+    return [f"192.0.2.{index + 1}" for index in range(count)]
+
+
+def domain(size: int) -> str:
+    return ("abcdefghi." * size)[:size - 1] + "x"
+
+
+def conditions(count: int, **fields: str) -> list[Object]:
+    return [{"type": name, "status": "True", "reason": "R", "message": "", "lastTransitionTime": TIME, **fields} for name in names(count)]
+
+
+def pod(**spec: Any) -> Input:
+    return f"{CORE}/podtemplates", {"template": {"spec": {"containers": [CONTAINER], **spec}}}
+
+
+def restart_rules(rules: int, codes: int) -> Input:
+    rule = {"action": "Restart", "exitCodes": {"operator": "In", "values": list(range(codes))}}
+    return pod(containers=[{**CONTAINER, "restartPolicy": "Never", "restartPolicyRules": [rule] * rules}])
+
+
+def windows(**options: str) -> Input:
+    return pod(securityContext={"windowsOptions": options})
+
+
+def iscsi(size: int) -> Input:
+    """The interface is named `VOLUME:PORTAL`."""
+    name = "iqn.2001-04.com.example:a"
+    return pod(volumes=[{"name": "v", "iscsi": {"targetPortal": "x" * (size - 2), "iqn": name, "initiatorName": name, "lun": 0}}])
+
+
+bound("pod:DNS_NAMESERVERS_MAX", "nameservers", lambda n: pod(dnsConfig={"nameservers": addresses(n)}))
+bound("pod:DNS_SEARCHES_MAX", "searches", lambda n: pod(dnsConfig={"searches": names(n)}))
+bound("pod:DNS_SEARCH_CHARACTERS_MAX", "searches", lambda n: pod(dnsConfig={"searches": [domain(99)] * (n // 100) + [domain(n % 100)]}))
+bound("pod:HOSTNAME_BYTES_MAX", "hostnameOverride", lambda n: pod(hostnameOverride=domain(n)))
+bound("container:RESTART_RULES_MAX", "restartPolicyRules", lambda n: restart_rules(n, 1))
+bound("container:EXIT_CODES_MAX", "exitCodes", lambda n: restart_rules(1, n))
+bound("security:ID_MAX", "runAsUser", lambda n: pod(securityContext={"runAsUser": n}))
+bound("security:APPARMOR_NAME_BYTES_MAX", "localhostProfile",
+      lambda n: pod(securityContext={"appArmorProfile": {"type": "Localhost", "localhostProfile": "x" * n}}))
+bound("operating_system:CREDENTIAL_SPEC_KIB_MAX", "gmsaCredentialSpec", lambda n: windows(gmsaCredentialSpec="x" * 1024 * n))
+bound("operating_system:DOMAIN_BYTES_MAX", "runAsUserName", lambda n: windows(runAsUserName=domain(n) + "\\u"))
+bound("operating_system:USER_BYTES_MAX", "runAsUserName", lambda n: windows(runAsUserName="x" * n))
+bound("volume_source:ISCSI_INTERFACE_BYTES_MAX", "volumes", iscsi)
+bound("volume_source:QUOBYTE_TENANT_BYTES_MAX", "tenant",
+      lambda n: pod(volumes=named(1, quobyte={"registry": "a:1", "volume": "v", "tenant": "x" * n})))
+
+
+def job(**spec: Any) -> Input:
+    template = {"spec": {"containers": [CONTAINER], "restartPolicy": "Never"}}
+    return namespaced("batch/v1", "jobs"), {"spec": {"suspend": True, "template": template, **spec}}
+
+
+def indexed_job(**spec: Any) -> Input:
+    return job(completionMode="Indexed", completions=200_000, **spec)
+
+
+def failure_rules(count: int, **rule: Any) -> Input:
+    return job(podFailurePolicy={"rules": [{"action": "Ignore", **rule}] * count})
+
+
+def cron_job(name: str) -> Input:
+    return namespaced("batch/v1", "cronjobs"), {"metadata": {"name": name}, "spec": {"schedule": "@daily", "suspend": True, "jobTemplate": job()[1]}}
+
+
+def autoscaler(window: int, period: int) -> Input:
+    rules = {"stabilizationWindowSeconds": window, "policies": [{"type": "Pods", "value": 1, "periodSeconds": period}]}
+    spec = {"scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"}, "maxReplicas": 1, "behavior": {"scaleUp": rules}}
+    return namespaced("autoscaling/v2", "horizontalpodautoscalers"), {"spec": spec}
+
+
+bound("batch/mod:CRON_JOB_NAME_MAX", "metadata.name", lambda n: cron_job("x" * n))
+bound("batch/mod:INDEXED_MAX", "parallelism", lambda n: indexed_job(parallelism=n))
+bound("batch/mod:FEW_OF_MANY", "maxFailedIndexes", lambda n: indexed_job(backoffLimitPerIndex=1, maxFailedIndexes=n))
+bound("batch/mod:MANAGER_MAX", "managedBy", lambda n: job(managedBy="example.com/".ljust(n, "x")))
+bound("batch/policy:RULES_MAX", "rules", lambda n: failure_rules(n, onPodConditions=[{"type": "A"}]))
+bound("batch/policy:CONDITIONS_MAX", "onPodConditions", lambda n: failure_rules(1, onPodConditions=[{"type": "A"}] * n))
+bound("batch/policy:EXIT_CODES_MAX", "onExitCodes", lambda n: failure_rules(1, onExitCodes={"operator": "NotIn", "values": list(range(n))}))
+bound("batch/policy:INDEXES_MAX", "succeededIndexes", lambda n: indexed_job(successPolicy={"rules": [{"succeededIndexes": "0" * n}]}))
+bound("autoscaler:WINDOW_MAX", "stabilizationWindowSeconds", lambda n: autoscaler(n, 1))
+bound("autoscaler:PERIOD_MAX", "periodSeconds", lambda n: autoscaler(1, n))
+
+
+def endpoint_slice(**fields: Any) -> Input:
+    return namespaced("discovery.k8s.io/v1", "endpointslices"), {"addressType": "IPv4", **fields}
+
+
+def service(**spec: Any) -> tuple[str, Object]:
+    return f"{CORE}/services", {"spec": {"ports": [{"port": 80}], **spec}}
+
+
+def event(**fields: str) -> Input:
+    required = {"type": "Normal", "reason": "R", "action": "A", "reportingController": "example.com/c", "reportingInstance": "i"}
+    return namespaced("events.k8s.io/v1", "events"), {"eventTime": "2026-01-01T00:00:00.000000Z", **required, **fields}
+
+
+def budget_condition(**fields: str) -> Input:
+    return namespaced("policy/v1", "poddisruptionbudgets"), {"spec": {}}, {"conditions": conditions(1, **fields)}
+
+
+bound("endpoints:SLICE_ENDPOINTS_MAX", "endpoints: Too many", lambda n: endpoint_slice(endpoints=[{"addresses": addresses(1)}] * n))
+bound("endpoints:SLICE_PORTS_MAX", "ports", lambda n: endpoint_slice(ports=named(n)))
+bound("endpoints:ENDPOINT_ADDRESSES_MAX", "addresses: Too many", lambda n: endpoint_slice(endpoints=[{"addresses": addresses(n)}]))
+bound("endpoints:HINTS_MAX", "forZones", lambda n: endpoint_slice(endpoints=[{"addresses": addresses(1), "hints": {"forZones": named(n)}}]))
+bound("service:AFFINITY_SECONDS_MAX", "timeoutSeconds",
+      lambda n: service(sessionAffinity="ClientIP", sessionAffinityConfig={"clientIP": {"timeoutSeconds": n}}))
+bound("ingress:CONTROLLER_BYTES_MAX", "spec.controller",
+      lambda n: ("/apis/networking.k8s.io/v1/ingressclasses", {"spec": {"controller": "example.com/".ljust(n, "x")}}))
+bound("event:NOTE_BYTES_MAX", "message: ", lambda n: event(note="x" * n))
+bound("event:WORD_BYTES_MAX", "action", lambda n: event(action="x" * n))
+bound("conditions:REASON_BYTES_MAX", "reason: Too long", lambda n: budget_condition(reason="x" * n))
+bound("conditions:MESSAGE_BYTES_MAX", "message: Too long", lambda n: budget_condition(message="x" * n))
+bound("core:SYSTEM_PRIORITY_MIN", "value", lambda n: ("/apis/scheduling.k8s.io/v1/priorityclasses", {"value": n}))
+
+
+def storage_class(parameters: Object) -> Input:
+    return f"{STORAGE}/storageclasses", {"provisioner": DRIVER, "parameters": parameters}
+
+
+def attach_error(message: str) -> Input:
+    spec = {"attacher": DRIVER, "nodeName": "n", "source": {"persistentVolumeName": "v"}}
+    return f"{STORAGE}/volumeattachments", {"spec": spec}, {"attachError": {"message": message}}
+
+
+bound("csi:PARAMETERS_MAX", "parameters: Too long", lambda n: storage_class(dict.fromkeys(names(n), "x")))
+bound("csi:MAP_BYTES_MAX", "parameters", lambda n: storage_class({"a": "x" * (n - 1)}))
+bound("csi:ERROR_BYTES_MAX", "attachError", lambda n: attach_error("x" * n))
+bound("csi:NODE_ID_BYTES_MAX", "nodeID", lambda n: (f"{STORAGE}/csinodes", {"spec": {"drivers": named(1, nodeID="x" * n)}}))
+
+
+def policy(annotations: int = 1, expression: str = "'a'", **spec: Any) -> Input:
+    spec["auditAnnotations"] = [{"key": name, "valueExpression": expression} for name in names(annotations)]
+    return f"{ADMISSION}/validatingadmissionpolicies", {"spec": {"matchConstraints": {"resourceRules": [UNUSED_RULE]}, **spec}}
+
+
+def api_service(group_priority: int, version_priority: int) -> Input:
+    group = f"g{group_priority}-{version_priority}.example.com"
+    spec = {"group": group, "version": "v1", "groupPriorityMinimum": group_priority, "versionPriority": version_priority}
+    return "/apis/apiregistration.k8s.io/v1/apiservices", {"metadata": {"name": f"v1.{group}"}, "spec": spec}
+
+
+def priority_level(queues: int) -> Input:
+    response = {"type": "Queue", "queuing": {"queues": queues, "handSize": 1}}
+    return f"{FLOW_CONTROL}/prioritylevelconfigurations", {"spec": {"type": "Limited", "limited": {"limitResponse": response}}}
+
+
+bound("policy:ANNOTATIONS_MAX", "auditAnnotations", policy)
+bound("policy:ANNOTATION_EXPRESSION_MAX", "valueExpression", lambda n: policy(expression=repr("x" * (n - 2))))
+bound("webhook:CONDITIONS_MAX", "matchConditions", lambda n: policy(matchConditions=named(n, expression="true")))
+bound("api_service:GROUP_PRIORITY_MAX", "groupPriorityMinimum", lambda n: api_service(n, 1))
+bound("api_service:VERSION_PRIORITY_MAX", "versionPriority", lambda n: api_service(1, n))
+bound("flow_control:QUEUES_MAX", "queuing.queues", priority_level)
+bound("flow_control:PRECEDENCE_MAX", "matchingPrecedence",
+      lambda n: (f"{FLOW_CONTROL}/flowschemas", {"spec": {"matchingPrecedence": n, "priorityLevelConfiguration": {"name": "catch-all"}}}))
+
+
+def device_class(**spec: Any) -> Input:
+    return f"{RESOURCE}/deviceclasses", {"spec": spec}
+
+
+def resource_slice(**spec: Any) -> Input:
+    pool = {"name": "p", "generation": 1, "resourceSliceCount": 1}
+    return f"{RESOURCE}/resourceslices", {"spec": {"driver": DRIVER, "allNodes": True, "pool": pool, **spec}}
+
+
+def device(**fields: Any) -> Input:
+    return resource_slice(devices=named(1, **fields))
+
+
+def counters(count: int) -> Object:
+    return dict.fromkeys(names(count), {"value": "1"})
+
+
+def taints(count: int) -> list[Object]:
+    return [{"key": name, "effect": "NoSchedule"} for name in names(count)]
+
+
+def valid_values(count: int) -> Input:
+    values = {"default": "1", "validValues": [str(index + 1) for index in range(count)]}
+    return device(allowMultipleAllocations=True, capacity={"a": {"value": "100", "requestPolicy": values}})
+
+
+def claim(requests: list[Object]) -> tuple[str, Object]:
+    return namespaced("resource.k8s.io/v1", "resourceclaims"), {"spec": {"devices": {"requests": requests}}}
+
+
+def allocated(consumers: int = 1, **device_status: Any) -> Input:
+    identity = {"driver": DRIVER, "pool": "p", "device": "d"}
+    status = {
+        "allocation": {"devices": {"results": [{"request": "n0", **identity}]}},
+        "reservedFor": [{"apiGroup": DRIVER, "resource": "things", "name": name, "uid": name} for name in names(consumers)],
+        "devices": [{**identity, **device_status}],
+    }
+    collection, body = claim(named(1, exactly={"deviceClassName": "c"}))
+    return collection, body, status
+
+
+bound("devices/mod:SELECTORS_MAX", "spec.selectors", lambda n: device_class(selectors=[{"cel": {"expression": "true"}}] * n))
+bound("devices/mod:TEXT_BYTES_MAX", "expression", lambda n: device_class(selectors=[{"cel": {"expression": "true".ljust(n)}}]))
+bound("devices/mod:CONFIGS_MAX", "spec.config", lambda n: device_class(config=[{"opaque": {"driver": DRIVER, "parameters": {"a": 1}}}] * n))
+bound("devices/mod:BINDING_CONDITIONS_MAX", "bindingConditions", lambda n: device(bindingConditions=names(n), bindingFailureConditions=["f"]))
+bound("devices/mod:IDENTIFIER_BYTES_MAX", "attributes", lambda n: device(attributes={"x" * n: {"int": 1}}))
+bound("devices/mod:RULE_CONDITIONS_MAX", "status.conditions",
+      lambda n: (f"{RESOURCE}/devicetaintrules", {"spec": {"taint": taints(1)[0]}}, {"conditions": conditions(n)}))
+bound("devices/slice:DEVICES_MAX", "spec.devices", lambda n: resource_slice(devices=named(n)))
+bound("devices/slice:LARGE_DEVICES_MAX", "spec.devices", lambda n: resource_slice(devices=named(n, taints=taints(1))))
+bound("devices/slice:PROPERTIES_MAX", "attributes and capacities", lambda n: device(capacity=counters(n)))
+bound("devices/slice:ATTRIBUTE_BYTES_MAX", "attributes", lambda n: device(attributes={"a": {"string": "x" * n}}))
+bound("devices/slice:TAINTS_MAX", "taints: Too many", lambda n: device(taints=taints(n)))
+bound("devices/slice:COUNTER_SETS_MAX", "sharedCounters", lambda n: resource_slice(sharedCounters=named(n, counters=counters(1))))
+bound("devices/slice:COUNTERS_MAX", "counters: Too many", lambda n: resource_slice(sharedCounters=named(1, counters=counters(n))))
+bound("devices/slice:CONSUMED_SETS_MAX", "consumesCounters",
+      lambda n: device(consumesCounters=[{"counterSet": name, "counters": counters(1)} for name in names(n)]))
+bound("devices/slice:VALID_VALUES_MAX", "validValues", valid_values)
+bound("devices/claim:REQUESTS_MAX", "devices.requests", lambda n: claim(named(n, exactly={"deviceClassName": "c"})))
+bound("devices/claim:SUBREQUESTS_MAX", "firstAvailable", lambda n: claim(named(1, firstAvailable=named(n, deviceClassName="c"))))
+bound("devices/claim:CONSUMERS_MAX", "reservedFor", allocated)
+bound("devices/claim:CONDITIONS_MAX", "conditions: Too many", lambda n: allocated(conditions=conditions(n)))
+bound("devices/claim:ADDRESSES_MAX", "ips", lambda n: allocated(networkData={"ips": [f"{address}/24" for address in addresses(n)]}))
+bound("devices/claim:INTERFACE_BYTES_MAX", "interfaceName", lambda n: allocated(networkData={"interfaceName": "x" * n}))
+bound("devices/claim:HARDWARE_ADDRESS_BYTES_MAX", "hardwareAddress", lambda n: allocated(networkData={"hardwareAddress": "x" * n}))
+
+
+def workload(templates: int = 1, **fields: Any) -> Input:
+    spec = {"podGroupTemplates": named(templates, schedulingPolicy={"basic": {}}, **fields)}
+    return namespaced("scheduling.k8s.io/v1alpha2", "workloads"), {"spec": spec}
+
+
+bound("pod_group:TEMPLATES_MAX", "podGroupTemplates", workload)
+bound("pod_group:CLAIMS_MAX", "resourceClaims", lambda n: workload(resourceClaims=named(n, resourceClaimName="c")))
+bound("pod_group:TOPOLOGIES_MAX", "topology", lambda n: workload(schedulingConstraints={"topology": [{"key": name} for name in names(n)]}))
+bound("pod_group:PRIORITY_MAX", "priority: ", lambda n: workload(priority=n))
+
+
+def sample_spec(kind: str) -> Any:
+    """The samples of the API differential have valid PEM."""
+    samples = yaml.safe_load((ROOT / "tests/differential-api/samples.yaml").read_text())
+    return next(sample["spec"] for sample in samples["objects"] if sample.get("kind") == kind)
+
+
+def signing_request(**spec: Any) -> tuple[str, Object]:
+    return f"{CERTIFICATES}/certificatesigningrequests", {"spec": {**sample_spec("CertificateSigningRequest"), **spec}}
+
+
+def trust_bundle(size: int) -> Input:
+    return f"{CERTIFICATES}/clustertrustbundles", {"spec": {"trustBundle": sample_spec("ClusterTrustBundle")["trustBundle"].ljust(size)}}
+
+
+bound("certificate:SIGNER_BYTES_MAX", "signerName", lambda n: signing_request(signerName=f"{domain(253)}/{domain(n - 254)}"))
+bound("trust_bundle:BUNDLE_BYTES_MAX", "spec.trustBundle", trust_bundle)
+
+
+def check_minimum(trial: Trial, limit: str, field: str, collection: str, body: Object) -> None:
+    least = value(f"api/src/validate/{limit}")
+    for size in [least - 1, least, least + 1]:
+        refusal = trial.create(collection, {"metadata": {"name": f"n{size}"}, "spec": {**body["spec"], field: size}}).refusal
+        assert field in refusal if size < least else not refusal, f"{size}: {refusal or 'accepted'}"
+
+
+@scenario
+def minimums(trial: Trial) -> None:
+    check_minimum(trial, "certificate.rs:EXPIRATION_SECONDS_MIN", "expirationSeconds", *signing_request())
+    check_minimum(trial, "csi.rs:UPDATE_PERIOD_SECONDS_MIN", "nodeAllocatableUpdatePeriodSeconds", f"{STORAGE}/csidrivers", {"spec": {}})

@@ -1,0 +1,111 @@
+"""Inputs that take far more memory than their size. The server's memory cap is part of each check."""
+
+import socket
+from concurrent.futures import ThreadPoolExecutor
+
+from inventory import value
+from servers import Response, compact, until
+from trials import CORE, CRDS, MERGE_PATCH, Object, Trial, case, scenario, split
+
+WEBHOOKS = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations"
+TOO_MANY_PATTERNS = "regular expressions of all versions"
+
+
+@scenario
+def concurrent_wide_pods(trial: Trial) -> None:
+    """A webhook that never responds keeps each decoded pod in memory."""
+    def create(containers: int) -> Response:
+        pod = {"metadata": {"name": "p", "labels": {"held": "true"}}, "spec": {"serviceAccountName": trial.name, "containers": [{}] * containers}}
+        return trial.server.request("POST", f"{CORE}/pods", pod)
+
+    trial.create(f"{CORE}/serviceaccounts", {"automountServiceAccountToken": False}).ok()
+    with socket.create_server(("127.0.0.1", 0)) as silent, ThreadPoolExecutor(12) as pool:
+        webhook = {
+            "name": "silent.example.com", "sideEffects": "None", "admissionReviewVersions": ["v1"], "timeoutSeconds": 1,
+            "clientConfig": {"url": f"https://127.0.0.1:{silent.getsockname()[1]}"},
+            "objectSelector": {"matchLabels": {"held": "true"}},
+            "rules": [{"apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"], "operations": ["CREATE"]}],
+        }
+        trial.create(WEBHOOKS, {"webhooks": [webhook]}).ok()
+        until("the webhook is called", lambda: "silent.example.com" in create(1).refusal)
+
+        # Each takes just over half of the tenant's budget.
+        for response in pool.map(create, [value("apiserver:DECODED_VALUES") // 4] * 12):
+            assert "silent.example.com" in response.refusal, response.refusal
+
+
+def create_limited(trial: Trial, ranges: list[Object], containers: int) -> Response:
+    namespace = f"/api/v1/namespaces/{trial.name}"
+    trial.server.request("POST", "/api/v1/namespaces", {"metadata": {"name": trial.name}}).ok()
+    for index, limit in enumerate(ranges):
+        trial.create(f"{namespace}/limitranges", {"metadata": {"name": f"r{index}"}, "spec": {"limits": [{"type": "Container", **limit}]}}).ok()
+    trial.create(f"{namespace}/serviceaccounts", {"automountServiceAccountToken": False}).ok()
+
+    spec = {"serviceAccountName": trial.name, "containers": [{"name": f"c{index}", "image": "i"} for index in range(containers)]}
+    return trial.create(f"{namespace}/pods", {"spec": spec})
+
+
+def amounts(count: int, prefix: int = 0) -> Object:
+    return {f"kubernetes.io/r{prefix}-{index}": "1" for index in range(count)}
+
+
+@case("apiserver:LIMIT_RANGE_DEFAULTS", "^413 .*LimitRanges would add")
+def limit_range_defaults(trial: Trial, size: int) -> Response:
+    return create_limited(trial, [{"defaultRequest": amounts(count, index)} for index, count in enumerate(split(size, 5000))], 1)
+
+
+@scenario
+def defaults_of_many_containers(trial: Trial) -> None:
+    refusal = create_limited(trial, [{"default": amounts(2000)}], 10_000).refusal
+    assert "LimitRanges would add" in refusal, refusal
+
+
+@scenario
+def violations_of_many_containers(trial: Trial) -> None:
+    refusal = create_limited(trial, [{"maxLimitRequestRatio": amounts(2000)}], 10_000).refusal
+    assert "max limit to request ratio" in refusal, refusal
+
+
+def with_patterns(count: int, pattern: str = "a") -> Object:
+    return {"type": "object", "properties": {f"f{index}": {"type": "string", "pattern": f"{pattern}{index}"} for index in range(count)}}
+
+
+def most_patterns() -> int:
+    return value("api/crd:PATTERNS_BYTES_MAX") // value("api/crd:PATTERN_COST_BYTES")
+
+
+@case("api/crd:PATTERNS_BYTES_MAX api/crd:PATTERN_COST_BYTES", f"^422 .*{TOO_MANY_PATTERNS}", search=range(most_patterns(), most_patterns() + 1))
+def patterns_of_crd(trial: Trial, size: int) -> Response:
+    return trial.define(with_patterns(size))
+
+
+@scenario
+def large_patterns(trial: Trial) -> None:
+    rules = [{"rule": rf"self.matches(r'\pL{{200}}{index}')"} for index in range(30)]
+    for schema in [with_patterns(30, r"\pL{200}"), {"type": "string", "maxLength": 10, "x-kubernetes-validations": rules}]:
+        refusal = trial.define(schema).refusal
+        assert TOO_MANY_PATTERNS in refusal, refusal or "accepted"
+
+
+@scenario
+def stored_patterns(trial: Trial) -> None:
+    """A CRD that an earlier release stored with more patterns is enforced, and can change but not grow."""
+    name = f"things.{trial.name}.example.com"
+    path = f"{CRDS}/{name}"
+    collection = trial.custom()
+    crd = trial.server.request("GET", path).json()
+    del crd["metadata"]["resourceVersion"]
+    properties = crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]
+
+    count = most_patterns() + 10
+    properties["spec"] = with_patterns(count)
+    crd["metadata"]["generation"] += 1
+    trial.server.call_store("put", key=f"/registry/apiextensions.k8s.io/customresourcedefinitions/{name}".encode(), value=compact(crd))
+    invalid = trial.named({"spec": {"f0": "x"}})
+    until("the patterns are enforced", lambda: "should match" in trial.server.request("POST", f"{collection}?dryRun=All", invalid).refusal)
+    trial.create(collection, {"spec": {"f0": "a0"}}).ok()
+
+    properties["spec"] = with_patterns(count + 1)
+    assert TOO_MANY_PATTERNS in trial.server.request("PATCH", path, {"spec": crd["spec"]}, MERGE_PATCH).refusal, "it can grow"
+    properties["spec"] = with_patterns(count, "[ab]")
+    trial.objects[path] = trial.server.request("PATCH", path, {"spec": crd["spec"]}, MERGE_PATCH).json()
