@@ -74,7 +74,10 @@ impl Permissions {
         let label = |name| labels.get(name).map_or("", String::as_str);
         let grant = match label("job") {
             PODS => self.grant("", POD_LOGS, label("namespace")),
-            UNVERIFIED => self.grant("", POD_LOGS, ANY_NAMESPACE),
+            UNVERIFIED => match self.grant("", POD_LOGS, label("namespace")) {
+                Grant::ClusterWide => Grant::ClusterWide,
+                Grant::Namespace(_) | Grant::None => Grant::None,
+            },
             EVENTS => self.grant("", "events", label("namespace")),
             AUDIT if self.has_audit => Grant::ClusterWide,
             CHANGES if !label("resource").is_empty() => {
@@ -117,15 +120,19 @@ impl Permissions {
         let within = |namespace| format!("{root}/namespaces/{namespace}/{resource}");
 
         let everywhere = if resource == POD_LOGS { within(ANY_NAMESPACE) } else { format!("{root}/{resource}") };
-        if matches!(self.check(everywhere, || Grant::ClusterWide), Grant::ClusterWide) {
-            return Grant::ClusterWide;
-        }
+        let cluster_wide = self.check(everywhere, || Grant::ClusterWide);
         // Nodes write this label, and it becomes part of a path.
         if !names::dns_label(namespace).is_empty() {
-            return Grant::None;
+            return cluster_wide;
         }
-        // The namespace is read after the permission, so that a new tenant never gets the UID of the last.
-        self.check(within(namespace), || (self.namespaces)(namespace).map_or(Grant::None, Grant::Namespace))
+
+        match cluster_wide {
+            // Unlike a list, no request returns the logs of all namespaces, so a webhook can withhold those of one.
+            Grant::ClusterWide if resource == POD_LOGS => self.check(within(namespace), || Grant::ClusterWide),
+            Grant::ClusterWide => Grant::ClusterWide,
+            // The namespace is read after the permission, so that a new tenant never gets the UID of the last.
+            _ => self.check(within(namespace), || (self.namespaces)(namespace).map_or(Grant::None, Grant::Namespace)),
+        }
     }
 
     fn check(&self, path: String, granted: impl FnOnce() -> Grant) -> Grant {
@@ -183,6 +190,23 @@ mod tests {
         ] {
             assert_eq!(permissions.series(job, namespace).is_some(), series, "{job} {namespace}");
             assert_eq!(permissions.stream(&labels(job, namespace, "new")).is_some(), stream, "{job} {namespace}");
+        }
+    }
+
+    #[test]
+    fn denial_of_a_namespace_holds_for_a_cluster_wide_reader_of_logs() {
+        struct Operator;
+
+        impl Visitor for Operator {
+            fn may_get(&self, path: &str) -> bool {
+                !path.contains("/namespaces/denied/")
+            }
+        }
+
+        let permissions = Permissions::new(Arc::new(Operator), Box::new(|_| None));
+        for job in [PODS, UNVERIFIED] {
+            assert_eq!(permissions.stream(&labels(job, "denied", "old")), None, "{job}");
+            assert_eq!(permissions.stream(&labels(job, "other", "old")), Some(Nanos::MIN), "{job}");
         }
     }
 
