@@ -236,6 +236,21 @@ fn audit_log_names_generated_objects_and_the_credentials_of_padded_requests() {
 }
 
 #[test]
+fn default_audit_log_omits_errors_that_quote_an_object() {
+    let servers = Servers::found("a", "");
+    let password = "98765432123456789";
+    let secret =
+        format!("apiVersion: v1\nkind: Secret\nmetadata: {{name: bank}}\nstringData: {{password: {password}}}");
+    servers.write("secret.yaml", &secret);
+    contains(&servers.kubectl('a', "apply --server-side --validate=false -f secret.yaml").fails(), password);
+    servers.kubectl('a', "get secret bank --as stranger").fails();
+
+    servers.until("a refusal keeps its text", || !audit_events(&servers, "-g secrets/bank -g cannot").is_empty());
+    assert!(!audit_events(&servers, "-g secrets/bank -g patch").is_empty());
+    assert_eq!(audit_events(&servers, &format!("-g {password}")), Vec::<Value>::new());
+}
+
+#[test]
 fn group_of_nodes_hides_no_write() {
     let servers = Servers::found("a", "");
     servers.kubectl('a', "create namespace shop").ok();

@@ -139,6 +139,20 @@ impl Event {
         text
     }
 
+    /// Removes the text of an error that may quote an object, as those of decoding, validation and admission do.
+    pub fn omit_error_text(&mut self) {
+        let Some(Value::Object(status)) = &mut self.response_status else { return };
+        let precedes_body = match status.get("code").and_then(Value::as_u64) {
+            Some(401 | 403) => {
+                self.annotations.get("authorization.k8s.io/decision").is_none_or(|decision| decision != "allow")
+            }
+            _ => false,
+        };
+        if !precedes_body {
+            status.retain(|name, _| !matches!(name.as_str(), "message" | "details"));
+        }
+    }
+
     /// Returns the event with a bound on everything whose size a client can choose.
     pub fn clipped(&self) -> Self {
         let clip = |text: &mut String| text.truncate(text.floor_char_boundary(CLIPPED_TEXT_BYTES));

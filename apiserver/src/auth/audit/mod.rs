@@ -475,6 +475,9 @@ impl Record {
         }
 
         state.client.describe(&mut state.event);
+        if matches!(self.inner.rules, Rules::BuiltIn) {
+            state.event.omit_error_text();
+        }
         state.event.stage = stage;
         state.event.reached = if stage == Stage::RequestReceived { state.event.received } else { now() };
         if let Some(retained) = &self.inner.retained {
