@@ -33,7 +33,9 @@ pub(super) fn observe_entry(id: &str, generation: i64, reports: &[(&str, Option<
     let status = Status {
         uid: id.to_owned(),
         observed_generation: generation,
-        unknown: reports.is_empty().then(|| "no ready node serves Ingresses".to_owned()),
+        unknown: reports
+            .is_empty()
+            .then(|| "no ready node has an ingress-port and matches pintle.io/node-selector, if set".to_owned()),
         ..Status::default()
     };
     let mut observed = Observed { status, are_policies_enforced: false };
