@@ -61,8 +61,8 @@ impl Coordinator {
         }
 
         self.revoke(&user, None).await?;
-        // A repeated removal must leave alone the tokens that were created since the first.
-        let registered = node.as_ref().and_then(plan::created).or(revoked);
+        // An earlier revocation says nothing about the machine's token, because the name may have joined again since.
+        let registered = node.as_ref().and_then(plan::created);
         let cleaned = self.clean_up(name, registered, options).await;
         let unconfirmed = self.confirm_revocations().await;
 

@@ -3,7 +3,7 @@
 //!
 //! | key | Add | Use | Retire |
 //! |---|---|---|---|
-//! | CA | servers, unsigned CSRs | servers, nodes | servers, nodes |
+//! | CA | servers, unsigned CSRs | servers, nodes | join tokens, servers, nodes |
 //! | service account | servers | servers, nodes | servers, token Secrets |
 //! | encryption | servers | servers, stored objects | servers, on request |
 //! | backup secret | servers | servers | |
@@ -27,7 +27,7 @@ use pintle_common::pki::{self, Leaf};
 use self::plan::{Conclusion, Request, Selection, Step, Work};
 use crate::coordinator::Coordinator;
 use crate::errors::{conflict, internal, no_quorum};
-use crate::view::{Rotation, RotationKind, View};
+use crate::view::{Phase, Rotation, RotationKind, View};
 use crate::{limits, upgrade};
 
 impl Coordinator {
@@ -108,6 +108,11 @@ impl Coordinator {
         match plan::conclude(rotation, state, request) {
             Conclusion::Respond(state) => Ok(state),
             Conclusion::Store(next) => {
+                // Join tokens from before the phase Use pin the old CA, but only their holders check that.
+                let retires_ca = next.kind == RotationKind::Ca && next.phase == Phase::Retire;
+                if retires_ca && !self.revoke_join_tokens(view.rotation_revision).await? {
+                    return Ok(requests::waiting_for_tokens(RotationStep::Retire));
+                }
                 if next.drops_encryption_keys() {
                     old_keys::compact(&self.parts.store).await.map_err(no_quorum)?;
                 }

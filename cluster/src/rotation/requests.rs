@@ -22,9 +22,8 @@ const SLICE: Duration = Duration::from_secs(5);
 impl Coordinator {
     pub(super) async fn delete_requests(&self, with_tokens: bool) -> Result<RotationState, Status> {
         let mut state = RotationState::new(RotationStep::Add, 0);
-        if with_tokens && !self.revoke_join_tokens().await? {
-            state.waiting.push("the revocation of the join tokens".to_owned());
-            return Ok(state);
+        if with_tokens && !self.revoke_join_tokens(i64::MAX).await? {
+            return Ok(waiting_for_tokens(RotationStep::Add));
         }
 
         let unsigned = self.list(REQUESTS, "", name_if_unsigned).await?;
@@ -44,8 +43,9 @@ impl Coordinator {
         Ok(state)
     }
 
-    /// Returns whether all are gone. A token that is only deleted would be valid again after a restore.
-    async fn revoke_join_tokens(&self) -> Result<bool, Status> {
+    /// Revokes the tokens that were created up to `revision`, and returns whether all of them are gone. A token that is
+    /// only deleted would be valid again after a restore.
+    pub(super) async fn revoke_join_tokens(&self, revision: i64) -> Result<bool, Status> {
         let prefix = format!("{ROOT}secrets/{NAMESPACE}/{NAME_PREFIX}");
         // No UTF-8 text contains this byte.
         let range_end = [prefix.as_bytes(), b"\xff"].concat().into();
@@ -54,7 +54,7 @@ impl Coordinator {
         let secrets = self.parts.store.range(request).await.map_err(no_quorum)?.kvs;
 
         let began = clock::now();
-        for secret in secrets {
+        for secret in secrets.into_iter().filter(|secret| secret.create_revision <= revision) {
             if began.elapsed() >= SLICE {
                 return Ok(false);
             }
@@ -66,6 +66,10 @@ impl Coordinator {
         }
         Ok(true)
     }
+}
+
+pub(super) fn waiting_for_tokens(step: RotationStep) -> RotationState {
+    RotationState { waiting: vec!["the revocation of the join tokens".to_owned()], ..RotationState::new(step, 0) }
 }
 
 /// Other signers than the built-in ones do not use the cluster's CA.

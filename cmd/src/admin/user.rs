@@ -107,6 +107,13 @@ pub(crate) async fn run(command: UserCommand) -> Result<()> {
             let path = format!("{}{separator}{}", admin_api::USERS, segment(&name));
             let admin = Admin::open(&access).await?;
             let revocation: Option<Revocation> = admin.send(Method::DELETE, &path, &json!({})).await?;
+            if revocation.is_none() {
+                eprintln!(
+                    "warning: the server runs an earlier release, which refuses no tokens and closes no connections; \
+                     upgrade it"
+                );
+            }
+
             let revocation = revocation.unwrap_or_default();
             if !force {
                 report_unknown(&name, &revocation)?;

@@ -3,8 +3,8 @@
 //!
 //! Flow: TLS → bearer token → TokenReview and SubjectAccessReview → the handlers of [`super::api`].
 //!
-//! Invariants: only read-only paths are served; an unauthenticated client learns nothing; while no server responds,
-//! only clients with a cached decision are served.
+//! Invariants: only read-only paths are served; an unauthenticated client learns nothing; every request that is served
+//! has had its own TokenReview, so that a revoked token is refused at once.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -136,10 +136,13 @@ impl Port {
         let part = parts(path).next().unwrap_or_default();
         let key: [u8; 32] = Sha256::new().chain_update(part).chain_update([0]).chain_update(token).finalize().into();
         let known = self.known.lock().get(&key).copied();
-        if let Some((_, code)) = known.filter(|(until, _)| *until > clock::now()) {
-            return code;
-        }
-        let result = clock::timeout(limits::REFERENCE_SILENCE, self.review(token, path)).await;
+        let is_allowed = match known.filter(|(until, _)| *until > clock::now()) {
+            Some((_, StatusCode::OK)) => true,
+            Some((_, refusal)) => return refusal,
+            None => false,
+        };
+
+        let result = clock::timeout(limits::REFERENCE_SILENCE, self.review(token, path, is_allowed)).await;
         let code = match result {
             Ok(Ok(code)) => code,
             Ok(Err(error)) => {
@@ -148,6 +151,11 @@ impl Port {
             }
             Err(_) => return StatusCode::SERVICE_UNAVAILABLE,
         };
+        // The permission was not checked again, so its entry keeps its expiry.
+        if is_allowed && code == StatusCode::OK {
+            return code;
+        }
+
         let holds = if code == StatusCode::OK { CACHE_TTL.0 } else { CACHE_TTL.1 };
         let mut known = self.known.lock();
         known.retain(|_, (until, _)| *until > clock::now());
@@ -157,12 +165,17 @@ impl Port {
         code
     }
 
-    async fn review(&self, token: &str, path: &str) -> Result<StatusCode, kube::Error> {
+    /// Authenticates the token, and authorizes its user unless the cache says that it `is_allowed`.
+    async fn review(&self, token: &str, path: &str, is_allowed: bool) -> Result<StatusCode, kube::Error> {
         let (reviews, params): (Api<TokenReview>, _) = (Api::all(self.client.clone()), PostParams::default());
         let spec = TokenReviewSpec { token: token.to_owned(), ..TokenReviewSpec::default() };
         let review = reviews.create(&params, &TokenReview { spec, ..TokenReview::default() }).await?;
         let user = review.status.filter(|status| status.authenticated == Some(true)).and_then(|status| status.user);
         let Some(user) = user else { return Ok(StatusCode::UNAUTHORIZED) };
+        if is_allowed {
+            return Ok(StatusCode::OK);
+        }
+
         let access_reviews: Api<SubjectAccessReview> = Api::all(self.client.clone());
         for part in parts(path) {
             let node = ResourceAttributes {

@@ -164,6 +164,67 @@ fn passes_review(servers: &Servers, credential: &Credential) -> bool {
 }
 
 #[test]
+fn retired_ca_takes_its_join_tokens_with_it() {
+    let servers = Servers::found("a", "");
+    let create = || Credential::of_join_token(&servers.at('a', "token create").ok());
+    let old = create();
+    servers.at('a', "backup save before.backup").ok();
+    servers.at('a', "rotate ca --keep-old").ok();
+    let new = create();
+    let status = |token: &Credential| token.status(&servers, &format!("GET {CSRS}"));
+    assert_eq!([&old, &new].map(status), [200, 200]);
+
+    servers.at('a', "rotate ca").ok();
+    assert_eq!([&old, &new].map(status), [401, 200]);
+
+    servers.stop("a");
+    servers.run("restore before.backup --directory a").ok();
+    servers.start("a");
+    assert_eq!(status(&old), 401);
+}
+
+#[test]
+fn reused_name_loses_its_join_token_although_its_node_is_deleted() {
+    let servers = Servers::found("a", "");
+    servers.at('a', "node remove w --force").ok();
+    let token = Credential::of_join_token(&servers.at('a', "token create").ok());
+    servers.add_node('w', 'a');
+    servers.kill("w");
+    servers.kubectl('a', "delete node w").ok();
+    assert!(passes_review(&servers, &token));
+
+    servers.at('a', "node remove w").ok();
+    assert!(!passes_review(&servers, &token));
+}
+
+#[test]
+fn kubelet_port_refuses_a_token_as_soon_as_the_servers_do() {
+    let servers = Servers::found("a", "");
+    let address = servers.address('w');
+    servers.add_node('w', 'a');
+    servers.kill("w");
+    servers.write("w.yaml", &servers.read("w.yaml").replacen('{', "{kubelet-port: 20250, ", 1));
+    servers.start_node('w', 'a');
+
+    servers.kubectl('a', "create serviceaccount scraper").ok();
+    servers.kubectl('a', "create clusterrole scraper --verb get --resource nodes/proxy").ok();
+    servers
+        .kubectl('a', "create clusterrolebinding scraper --clusterrole scraper --serviceaccount default:scraper")
+        .ok();
+    let token = servers.kubectl('a', "create token scraper").ok().trim().to_owned();
+    let curl = format!(
+        "curl -sk --noproxy '*' -m 10 -o pods -w '%{{http_code}}' --oauth2-bearer {token} https://{address}:20250/pods"
+    );
+    servers.until("the port serves the token", || servers.shell(&curl).stdout == "200");
+    assert_eq!(servers.shell(&curl).ok(), "200");
+
+    servers.kubectl('a', "delete serviceaccount scraper").ok();
+    let credential = Credential::Token(token);
+    servers.until("the server refuses the token", || !passes_review(&servers, &credential));
+    assert_eq!(servers.shell(&curl).ok(), "401");
+}
+
+#[test]
 fn removed_node_cannot_read_renew_or_rejoin() {
     let servers = Servers::found("a", "");
     let old_token = Credential::of_join_token(&servers.at('a', "token create").ok());
