@@ -10,10 +10,12 @@ use pintle_apiserver::storage::keys::ROOT;
 use pintle_base::clock;
 use pintle_common::admin_api::{RotationState, RotationStep};
 use pintle_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
+use pintle_proto::mvccpb::KeyValue;
 use serde_json::Value;
 
 use crate::coordinator::Coordinator;
 use crate::errors::no_quorum;
+use crate::revocation::plan::created;
 
 const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 /// The work of one request.
@@ -49,12 +51,14 @@ impl Coordinator {
         let prefix = format!("{ROOT}secrets/{NAMESPACE}/{NAME_PREFIX}");
         // No UTF-8 text contains this byte.
         let range_end = [prefix.as_bytes(), b"\xff"].concat().into();
-        let request =
-            RangeRequest { key: prefix.clone().into(), range_end, keys_only: true, ..RangeRequest::default() };
+        let request = RangeRequest { key: prefix.clone().into(), range_end, ..RangeRequest::default() };
         let secrets = self.parts.store.range(request).await.map_err(no_quorum)?.kvs;
 
         let began = clock::now();
-        for secret in secrets.into_iter().filter(|secret| secret.create_revision <= revision) {
+        for secret in secrets {
+            if secret.create_revision > revision && !self.may_be_restored(&secret).await {
+                continue;
+            }
             if began.elapsed() >= SLICE {
                 return Ok(false);
             }
@@ -65,6 +69,16 @@ impl Coordinator {
             self.parts.store.delete_range(request).await.map_err(no_quorum)?;
         }
         Ok(true)
+    }
+
+    /// A restore writes objects in any order, so their revisions do not tell their age.
+    async fn may_be_restored(&self, secret: &KeyValue) -> bool {
+        let view = self.parts.shared.view();
+        let Some(branch) = &view.branch else { return false };
+        let Ok(plain) = self.parts.encryption.decrypt(&secret.key, &secret.value).await else { return true };
+
+        let object: Value = serde_json::from_slice(&plain).unwrap_or_default();
+        created(&object).is_none_or(|millis| i128::from(millis) <= branch.restored_at.as_millisecond().into())
     }
 }
 

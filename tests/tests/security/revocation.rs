@@ -7,6 +7,7 @@ use pintle_base::testing::skip;
 use pintle_tests::{Cluster, can_run_containers, pintle, ran};
 
 use super::connections::{Connection, Credential};
+use crate::operations::backups::until_recorded;
 use crate::operations::credentials::store;
 use crate::operations::servers::{Servers, contains, now, refused};
 
@@ -181,6 +182,24 @@ fn retired_ca_takes_its_join_tokens_with_it() {
     servers.run("restore before.backup --directory a").ok();
     servers.start("a");
     assert_eq!(status(&old), 401);
+}
+
+#[test]
+fn retired_ca_takes_restored_join_tokens_with_it() {
+    let servers = Servers::found("a", "");
+    servers.at('a', "backup save").ok();
+    let token = Credential::of_join_token(&servers.at('a', "token create").ok());
+    servers.at('a', "rotate ca --keep-old").ok();
+    until_recorded(&servers, 'a');
+    servers.stop("a");
+
+    // The token then comes from the recorded changes.
+    servers.shell("rm -f a/data/backups/*-rotation-*").ok();
+    servers.run("restore --to latest --directory a").ok();
+    servers.start("a");
+    assert!(passes_review(&servers, &token));
+    servers.at('a', "rotate ca").ok();
+    assert!(!passes_review(&servers, &token));
 }
 
 #[test]
