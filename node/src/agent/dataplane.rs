@@ -1,5 +1,6 @@
 //! Connects the agent to its [`dataplane`](crate::dataplane): cluster DNS, the Ingress proxy and the address holder.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -58,6 +59,11 @@ impl Agent {
     /// Gives Ingresses their Secrets from the cache that pods use, which is checkpointed, and publishes their status.
     pub(super) fn connect_ingress(&self, context: Arc<Context>, network: &Network) {
         network.context.send_replace(Some(Arc::clone(&context)));
+        if self.dataplane_config().ingress.is_empty() {
+            // No proxy will report, and the checkpoint may have the keys of an earlier one.
+            context.references.retain_secrets(BTreeSet::new());
+        }
+
         let apply = move |report: Option<Report>| {
             let report = report.unwrap_or_default();
             if let Some(secrets) = report.secrets {

@@ -116,6 +116,8 @@ pub struct References {
     kept: Mutex<BTreeSet<SecretName>>,
     /// Those that are no longer in use. The next checkpoint drops them, unless a pod references them.
     released: Mutex<BTreeSet<SecretName>>,
+    /// The Secrets from a checkpoint, until the Ingress proxy has reported which ones it uses.
+    restored: Mutex<BTreeSet<SecretName>>,
 }
 
 /// What happens to a cached object when a server responds with 403.
@@ -190,11 +192,16 @@ impl References {
             silent: Mutex::default(),
             kept: Mutex::default(),
             released: Mutex::default(),
+            restored: Mutex::default(),
         }
     }
 
     /// Seeds the cache from a checkpoint. These entries are used until a server returns newer ones.
     pub fn restore(&self, kind: Kind, saved: Vec<Saved>) {
+        if kind == Kind::Secret {
+            self.restored.lock().extend(saved.iter().map(|secret| (secret.namespace.clone(), secret.name.clone())));
+        }
+
         let mut known = self.known.lock();
         for Saved { namespace, name, data } in saved.into_iter().take(limits::REFERENCES_CACHED) {
             let data: Data = data.into_iter().map(|(key, value)| (key, Bytes::from(value.0))).collect();
@@ -210,11 +217,12 @@ impl References {
         }
     }
 
-    /// Includes these Secrets in checkpoints, too.
+    /// Includes these Secrets in checkpoints, too, and releases the others that were retained or restored.
     pub fn retain_secrets(&self, secrets: BTreeSet<SecretName>) {
         let before = std::mem::replace(&mut *self.kept.lock(), secrets.clone());
-        if before != secrets {
-            self.released.lock().extend(before.difference(&secrets).cloned());
+        let restored = std::mem::take(&mut *self.restored.lock());
+        if before != secrets || !restored.is_empty() {
+            self.released.lock().extend(before.union(&restored).filter(|name| !secrets.contains(name)).cloned());
             self.changed.notify_one();
         }
     }
@@ -682,5 +690,27 @@ mod tests {
         references.reload_volume(&pod, &volume).await.expect("reloaded");
         let loaded = references.load_volume(&pod, &volume, limits::REFERENCE_AGE).await.expect("cached");
         assert!(loaded.config_map("c").expect("exists").contains_key("new"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn restored_secrets_are_dropped_unless_the_proxy_or_a_pod_uses_them() {
+        let spec = json!({ "containers": [], "imagePullSecrets": [{ "name": "pull" }] });
+        let pod: Pod = serde_json::from_value(json!({ "metadata": { "namespace": "ns" }, "spec": spec })).expect("pod");
+        let pods = [Arc::new(pod)];
+        let saved = |name: &str| Saved { namespace: "ns".to_owned(), name: name.to_owned(), data: BTreeMap::new() };
+
+        for (used, want) in [(None, "pull"), (Some("tls"), "pull tls")] {
+            let references = References::new(client());
+            let cached_after_checkpoint = || {
+                references.saved(&pods);
+                references.known.lock().keys().map(|(.., name)| name.as_str()).collect::<Vec<_>>().join(" ")
+            };
+            references.restore(Kind::Secret, ["old", "pull", "tls"].map(saved).into());
+            assert_eq!(cached_after_checkpoint(), "old pull tls", "the proxy has not reported yet");
+
+            references.retain_secrets(used.into_iter().map(|name| ("ns".to_owned(), name.to_owned())).collect());
+            clock::timeout(Duration::from_secs(30), references.changed()).await.expect("a checkpoint is due");
+            assert_eq!(cached_after_checkpoint(), want);
+        }
     }
 }
