@@ -242,6 +242,12 @@ pub const GATEWAYS_RESYNC: Duration = Duration::from_secs(600);
 /// Size of the record of a Gateway's host owners, about 1,000 hosts. It shares the 256 KiB of a Service's annotations
 /// with the routes.
 pub(crate) const GATEWAY_OWNERS_BYTES: usize = 40 << 10;
+/// Namespaces whose routes are cut one by one at a full Gateway, before all others are cut at the same size. Each
+/// takes a binary search that compresses the configuration.
+pub(crate) const GATEWAY_FIT_ROUNDS: usize = 4;
+/// The highest compression ratio that a namespace is credited with at a full Gateway. Beyond it, the limit of the
+/// uncompressed configuration is reached first.
+pub(crate) const GATEWAY_COMPRESSION_RATIO: usize = 200;
 /// Addresses in a Gateway's status. Its CRD rejects more, which a dual-stack Service can have.
 pub(crate) const GATEWAY_ADDRESSES: usize = 16;
 

@@ -8,6 +8,7 @@
 
 mod backends;
 mod budget;
+mod capacity;
 mod hosts;
 mod isolation;
 mod listeners;

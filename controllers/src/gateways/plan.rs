@@ -24,7 +24,7 @@ use sha2::{Digest, Sha256};
 use super::hosts::{CONFLICT, OWNERS, Owners};
 use super::listeners::{GatewayState, ListenerState};
 use super::references::{Named, Problem};
-use super::{budget, routes};
+use super::{budget, capacity, routes};
 use crate::limits;
 
 /// The Gateway API features that agents support, sorted.
@@ -153,20 +153,20 @@ pub fn plan(world: &World<'_>) -> Plan {
         served.iter().map(|gateway| GatewayState::new(gateway, &world.named)).collect();
     let mut budgets = world.budgets.clone();
     budget::charge_gateways(&mut states, &mut budgets);
-    let mut gates: Vec<GatewayConfig> = states.iter().map(|_| GatewayConfig::default()).collect();
     let mut all: Vec<_> = world.routes.iter().collect();
     all.sort_by_cached_key(|route| {
         (route.metadata.creation_timestamp.as_ref().map(|time| time.0), Key::of(&route.metadata))
     });
     let owners: Vec<Option<Owners>> = states.iter().map(|state| host_owners(state, &all, &world.named)).collect();
-    plan.routes = attach_all(world, &all, &owners, &mut states, &mut gates, &mut budgets);
-    for (((gateway, state), mut gate), owners) in served.into_iter().zip(&states).zip(gates).zip(owners) {
-        gate.listeners = state
-            .listener_states
-            .iter()
-            .filter(|listener_state| listener_state.is_served())
-            .map(ListenerState::for_agents)
-            .collect();
+
+    let mut routing = attach_all(world, &all, &owners, &mut states, budgets.clone(), &Excess::new());
+    let excess = routing.excess();
+    if !excess.is_empty() {
+        routing = attach_all(world, &all, &owners, &mut states, budgets, &excess);
+    }
+    plan.routes = routing.statuses;
+
+    for (((gateway, state), gate), owners) in served.into_iter().zip(&states).zip(routing.configs).zip(owners) {
         let key = service_of(&state.key);
         let given = (world.named.service)(&key);
         let mut wanted = service(&key, state, &gate, given.as_deref(), world);
@@ -186,15 +186,44 @@ fn host_owners(state: &GatewayState<'_>, all: &[&Arc<HttpRoute>], named: &Named<
     Owners::of(state, all, recorded.map(String::as_str), named)
 }
 
-/// Attaches `all` routes in order, and returns each route's status for the Gateways of this controller that it names.
+/// The routes that do not fit, each with the index of the Gateway.
+type Excess = BTreeSet<(usize, Key)>;
+
+/// The result of attaching all routes.
+struct Routing {
+    /// Each route's status for the Gateways of this controller that it names.
+    statuses: Vec<(Arc<HttpRoute>, RouteStatus)>,
+    /// One for each Gateway.
+    configs: Vec<GatewayConfig>,
+    /// The keys of the routes in each of `configs`.
+    keys: Vec<Vec<Key>>,
+}
+
+impl Routing {
+    fn excess(&self) -> Excess {
+        let mut excess = Excess::new();
+        for (number, (config, keys)) in self.configs.iter().zip(&self.keys).enumerate() {
+            excess.extend(capacity::excess(config, keys).into_iter().map(|key| (number, key.clone())));
+        }
+        excess
+    }
+}
+
+/// Attaches `all` routes except `excess` in order, replacing those that `states` have.
 fn attach_all(
     world: &World<'_>,
     all: &[&Arc<HttpRoute>],
     owners: &[Option<Owners>],
     states: &mut [GatewayState<'_>],
-    gates: &mut [GatewayConfig],
-    budgets: &mut Budgets,
-) -> Vec<(Arc<HttpRoute>, RouteStatus)> {
+    mut budgets: Budgets,
+    excess: &Excess,
+) -> Routing {
+    for listener in states.iter_mut().flat_map(|state| &mut state.listener_states) {
+        listener.attached.clear();
+    }
+
+    let mut configs = vec![GatewayConfig::default(); states.len()];
+    let mut keys = vec![Vec::new(); states.len()];
     let by_key: HashMap<Key, usize> = states.iter().enumerate().map(|(at, state)| (state.key.clone(), at)).collect();
     let mut statuses = Vec::new();
     for &route in all {
@@ -227,9 +256,13 @@ fn attach_all(
                 attached = Err(conflict.clone());
             }
             if let Ok(listeners) = &attached
-                && let Err(problem) = budget::charge_route(namespace, &resolved, listeners, budgets)
+                && let Err(problem) = budget::charge_route(namespace, &resolved, listeners, &mut budgets)
             {
                 attached = Err(problem);
+            }
+            // After the charge, so that the budget admits no route that `excess` has not considered.
+            if attached.is_ok() && excess.contains(&(number, Key::of(&route.metadata))) {
+                attached = Err(capacity::problem(&states[number].key));
             }
             let before = old.iter().find(|one| one.parent_ref == *parent).map_or(&[][..], |one| &one.conditions);
             let mut conditions = Conditions::new(before, &route.metadata, &world.now);
@@ -239,8 +272,9 @@ fn attach_all(
                 conditions.add(CONFLICT, true, conflict);
             }
             for (listener_state, hosts) in attached.unwrap_or_default() {
-                let gate = &mut gates[number];
+                let gate = &mut configs[number];
                 let index = *at.entry(number).or_insert_with(|| {
+                    keys[number].push(Key::of(&route.metadata));
                     gate.routes.push(resolved.clone());
                     gate.routes.len() - 1
                 });
@@ -258,7 +292,12 @@ fn attach_all(
         }
         statuses.push((Arc::clone(route), RouteStatus { parents: status }));
     }
-    statuses
+
+    for (config, state) in configs.iter_mut().zip(states) {
+        let served = state.listener_states.iter().filter(|listener| listener.is_served());
+        config.listeners = served.map(ListenerState::for_agents).collect();
+    }
+    Routing { statuses, configs, keys }
 }
 
 /// The address that a Gateway asks for.
@@ -305,8 +344,9 @@ fn service(
     if ports.is_empty() {
         return Err(("Invalid", NOT_SERVED.to_owned()));
     }
-    let text =
-        gate.encode().ok_or_else(|| ("Invalid", "its routes are too many or too long for one Gateway".to_owned()))?;
+    let text = gate
+        .encode()
+        .ok_or_else(|| ("Invalid", "its listeners are too many or too long for one Gateway".to_owned()))?;
     let ports: Vec<Value> =
         ports.iter().map(|port| json!({ "name": format!("port-{port}"), "port": port, "protocol": "TCP" })).collect();
     let secrets: BTreeSet<&Key> =

@@ -13,6 +13,7 @@ use pintle_rules::gateways::api::{Gateway, GatewayClass, HttpRoute, ReferenceGra
 use pintle_rules::gateways::{CONTROLLER, GATE, GatewayConfig};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
 
 use super::isolation::{self, Isolated};
 use super::plan::{Plan, World, service_of};
@@ -532,4 +533,50 @@ fn host_owners_stop_exactly_at_their_limit() {
         served_hosts(&objects.plan()).join(" ").split(' ').count()
     };
     assert_eq!([ENTRY_BYTES - 1, ENTRY_BYTES, ENTRY_BYTES + 1].map(served), [count, count, count - 1]);
+}
+
+/// Plans routes at a shared Gateway, oldest first. Each has a namespace, its approximate share of the configuration in
+/// KiB, and whether it must be served.
+#[track_caller]
+fn check_capacity(routes: &[(&str, usize, bool)]) {
+    const HASHES_PER_KIB: usize = 21;
+    let host = |index: usize| format!("r{index}.org");
+    let mut objects = shared_gateway(None);
+    for (index, (namespace, kib, _)) in routes.iter().enumerate() {
+        let hashes = (0..kib * HASHES_PER_KIB).map(|part| hex::encode(Sha256::digest(format!("{index}/{part}"))));
+        let mut spec = for_hosts(&[&host(index)]);
+        spec["rules"] = json!([{ "matches": [{ "path": { "value": hashes.collect::<String>() } }] }]);
+        objects = objects.route(namespace, spec);
+        let created = jiff::Timestamp::from_second(index.try_into().expect("small")).expect("a time");
+        Arc::make_mut(&mut objects.routes[index]).metadata.creation_timestamp = Some(Time(created));
+    }
+
+    let plan = objects.plan();
+    let served: Vec<String> = (0..routes.len()).filter(|&index| routes[index].2).map(host).collect();
+    assert_eq!(served_hosts(&plan), served);
+    assert_eq!(usize::try_from(plan.gateways[0].1.listeners[0].attached_routes), Ok(served.len()));
+    for ((_, status), (.., is_served)) in plan.routes.iter().zip(routes) {
+        let want = if *is_served { "Accepted" } else { "!GatewayCapacityExceeded" };
+        assert_eq!(reasons(&status.parents[0].conditions)["Accepted"], want);
+    }
+}
+
+#[test]
+fn namespace_that_fills_a_gateway_loses_only_its_own_newest_routes() {
+    check_capacity(&[("b", 85, true), ("b", 85, true), ("c", 1, true)]);
+    check_capacity(&[("b", 85, true), ("b", 85, true), ("b", 85, false), ("c", 1, true)]);
+    check_capacity(&[("b", 85, true), ("b", 85, false), ("c", 60, true)]);
+    check_capacity(&[("b", 1, true), ("b", 300, false), ("c", 1, true), ("c", 300, false), ("d", 1, true)]);
+}
+
+#[test]
+fn route_that_does_not_fit_a_gateway_displaces_no_other() {
+    check_capacity(&[("b", 100, true), ("b", 70, true), ("c", 130, false)]);
+}
+
+#[test]
+fn gateway_is_updated_however_many_namespaces_fill_it() {
+    let namespaces: Vec<String> = (0..=crate::limits::GATEWAY_FIT_ROUNDS).map(|index| format!("n{index}")).collect();
+    let large = namespaces.iter().map(|namespace| (namespace.as_str(), 240, false));
+    check_capacity(&large.chain([("c", 1, true)]).collect::<Vec<_>>());
 }
