@@ -287,6 +287,41 @@ fn reads_between_servers_are_not_audited() {
 }
 
 #[test]
+fn forwarded_request_names_its_impersonator_on_both_servers() {
+    let servers = with_node();
+    servers.join('b', 'a');
+    servers.kubectl('a', "create clusterrolebinding ann --clusterrole cluster-admin --user ann").ok();
+    let path = "/api/v1/nodes/n/proxy/stats/summary";
+    let curl = curl_as(&servers, "/CN=ann");
+    let claim = r#"X-Remote-Impersonator: ["bob","",[],{}]"#;
+
+    for name in ['a', 'b'] {
+        let server = format!("https://{}", servers.api(name));
+        let read = format!("--server {server} --as ann get --raw {path}");
+        servers.until("the node responds", || servers.kubectl_as(ADMINISTRATOR, &read).code == 0);
+        servers.kubectl_as(ADMINISTRATOR, &format!("{read}?mark=genuine")).ok();
+
+        let curl = curl.replace(&servers.api('a'), &servers.api(name));
+        servers.shell(&format!("{curl}'{path}?mark=claimed' -H '{claim}'")).ok();
+    }
+
+    for (mark, user, impersonated) in [("genuine", "pintle-admin", Some("ann")), ("claimed", "ann", None)] {
+        let mut events = Vec::new();
+        // One server has the node's session, and the other forwards to it.
+        servers.until("two requests have three events", || {
+            events = audit_events(&servers, &format!("-g mark={mark}"));
+            events.retain(|event| event["stage"] == "ResponseComplete" && event["objectRef"]["name"] == "n");
+            events.len() >= 3
+        });
+        for event in &events {
+            assert_eq!(event["user"]["username"], user, "{event}");
+            assert_eq!(event["user"], events[0]["user"]);
+            assert_eq!(event["impersonatedUser"]["username"].as_str(), impersonated, "{event}");
+        }
+    }
+}
+
+#[test]
 fn stopping_server_records_all_writes_that_it_acknowledges() {
     let servers = Servers::found("a", "");
     let create = curl_as(&servers, "/O=system:masters/CN=writer") + "/api/v1/namespaces/default/configmaps";

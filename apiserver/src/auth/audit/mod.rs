@@ -38,6 +38,7 @@ use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::{TaskTracker, TaskTrackerToken};
 
+use crate::auth::authn::proxied;
 use crate::config_file::{FileError, Text};
 use crate::protocol::response_body;
 use crate::types::{Body, Request, RequestInfo, Response, UserInfo};
@@ -164,7 +165,7 @@ impl Audit {
     pub(crate) fn begin(&self, request: &Request) -> Option<Arc<Record>> {
         let inner = match &self.inner {
             Some(inner) => Arc::clone(inner),
-            None if request.headers().contains_key(IMPERSONATE_USER) => Arc::default(),
+            None if claims_impersonation(request.headers()) => Arc::default(),
             None => return None,
         };
         let client = ClientInfo::of(request.uri(), request.headers(), request.extensions());
@@ -175,7 +176,7 @@ impl Audit {
     pub(crate) fn defers(&self, headers: &HeaderMap, info: &RequestInfo) -> bool {
         self.inner.as_ref().is_some_and(|inner| matches!(inner.rules, Rules::BuiltIn))
             && default_policy::is_routine_read(info)
-            && !headers.contains_key(IMPERSONATE_USER)
+            && !claims_impersonation(headers)
     }
 
     /// Records that authentication or authorization has failed, if the request's record [was deferred](Self::defers).
@@ -204,6 +205,10 @@ impl Audit {
         }
         record.reach(if user.is_some() { Stage::ResponseComplete } else { Stage::ResponseStarted }).await;
     }
+}
+
+fn claims_impersonation(headers: &HeaderMap) -> bool {
+    headers.contains_key(IMPERSONATE_USER) || headers.contains_key(proxied::IMPERSONATOR)
 }
 
 /// Returns the token that stops the backends. They must outlast the requests that a stopping server still completes.
@@ -290,13 +295,21 @@ pub(crate) fn impersonated_by(asker: &UserInfo) {
 
 /// Returns the name of the user who really makes the current request as `user`, if that is impersonated.
 pub(crate) fn impersonator(user: &UserInfo) -> Option<String> {
-    let mut name = user.extra.get(IMPERSONATOR).and_then(|names| names.first()).cloned();
+    match impersonating_user(user) {
+        Some(impersonator) => Some(impersonator.name),
+        None => user.extra.get(IMPERSONATOR).and_then(|names| names.first()).cloned(),
+    }
+}
+
+/// Returns the authenticated user of the current task's request, if that impersonates `user`.
+pub(crate) fn impersonating_user(user: &UserInfo) -> Option<UserInfo> {
+    let mut found = None;
     change(|state| {
         if state.event.impersonated_user.as_ref().is_some_and(|impersonated| impersonated.name == user.name) {
-            name = Some(state.event.user.name.clone());
+            found = Some(state.event.user.clone());
         }
     });
-    name
+    found
 }
 
 /// Returns `user` such that [`impersonator`] also works in other tasks and on other servers.

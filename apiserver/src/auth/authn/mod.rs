@@ -88,7 +88,13 @@ impl Authenticator {
         let info = parts.extensions.get::<RequestInfo>().ok_or_else(|| Status::internal("request without its info"))?;
         let request = action_of(info);
         let shown = match peer.and_then(|certs| x509::of_request(certs, &parts.extensions)) {
-            Some(Ok(user)) if user.in_group(SERVERS) => Some(proxied::remote_user(&parts.headers)?),
+            Some(Ok(user)) if user.in_group(SERVERS) => {
+                let remote = proxied::remote_user(&parts.headers)?;
+                if let Some(impersonator) = proxied::remote_impersonator(&parts.headers)? {
+                    audit::impersonated_by(&impersonator);
+                }
+                Some(remote)
+            }
             Some(Ok(user)) => Some(user),
             Some(Err(x509::CertificateError::Renewable(node))) if (request.group, request.resource) == CSRS => {
                 Some(*node)

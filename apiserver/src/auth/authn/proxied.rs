@@ -17,6 +17,8 @@ pub(crate) const USER: &str = "x-remote-user";
 const UID: &str = "x-remote-uid";
 const GROUP: &str = "x-remote-group";
 const EXTRA_PREFIX: &str = "x-remote-extra-";
+/// Who impersonates the user: a JSON array of name, UID, groups and extras. It is audited, and grants nothing.
+pub(crate) const IMPERSONATOR: HeaderName = HeaderName::from_static("x-remote-impersonator");
 
 /// Returns the user that a server acts for. The user header is required: servers may do everything, and a request that
 /// lost its user must not inherit that.
@@ -42,6 +44,21 @@ pub(crate) fn name_user(headers: &mut HeaderMap, user: &UserInfo) {
             headers.append(name, value);
         }
     }
+}
+
+/// Adds the impersonator to the headers of [`name_user`].
+pub(crate) fn name_impersonator(headers: &mut HeaderMap, user: &UserInfo) {
+    let identity = serde_json::json!([user.name, user.uid, user.groups, user.extra]);
+    if let Ok(value) = HeaderValue::try_from(encode(&identity.to_string())) {
+        headers.insert(IMPERSONATOR, value);
+    }
+}
+
+/// Returns who impersonates the user that a server acts for, if anybody does.
+pub(crate) fn remote_impersonator(headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {
+    let Some(value) = headers.get(IMPERSONATOR) else { return Ok(None) };
+    let (name, uid, groups, extra) = serde_json::from_str(&decode(value)?).map_err(|_| malformed())?;
+    Ok(Some(UserInfo { name, uid, groups, extra }))
 }
 
 /// Like [`name_user`], for an aggregated API server, which does not percent-decode values.

@@ -21,6 +21,7 @@ use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
+use crate::auth::audit;
 use crate::auth::authn::{proxied, x509};
 use crate::config::Config;
 use crate::limits;
@@ -211,6 +212,9 @@ fn prepare(mut request: Request, peer: &PeerServer, user: &UserInfo, own_name: &
     let names = before.map_or_else(|| own_name.to_owned(), |before| format!("{before},{own_name}"));
     let headers = request.headers_mut();
     proxied::name_user(headers, user);
+    if let Some(impersonator) = audit::impersonating_user(user) {
+        proxied::name_impersonator(headers, &impersonator);
+    }
     let value = |text: &str| HeaderValue::try_from(text).unwrap_or(HeaderValue::from_static("server"));
     headers.insert(HOST, value(&peer.api_addr));
     headers.insert(FORWARDED, value(&names));
