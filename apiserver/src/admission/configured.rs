@@ -85,8 +85,8 @@ impl ConfiguredPlugins {
         let document: Document = text.document("AdmissionConfiguration", &VERSIONS)?;
 
         let mut names = BTreeSet::new();
-        for entry in document.plugins {
-            let refuse = |why: &str| text.refuse(format!("plugin {:?}: {why}", entry.name));
+        for (index, entry) in document.plugins.into_iter().enumerate() {
+            let refuse = |why: &str| text.refuse(format!("plugins[{index}] ({:?}): {why}", entry.name));
             if !names.insert(entry.name.clone()) {
                 return Err(refuse("it is listed twice; merge the entries"));
             }

@@ -78,21 +78,23 @@ impl PodSecurityConfig {
         let Document { mut defaults, exemptions } = config_file::parse(text, "PodSecurityConfiguration", &VERSIONS)?;
         exemptions.check()?;
 
+        let policy = |labels: &Map<String, Value>| Policy::of(&json!({"metadata": {"labels": labels}}));
         let mut labels = Map::new();
         for (key, default) in DEFAULTS {
             let value = defaults.remove(key).filter(|value| !value.is_empty());
             labels.insert(format!("pod-security.kubernetes.io/{key}"), value.as_deref().unwrap_or(default).into());
+
+            // The earlier labels are valid, so an error is this one's.
+            if let Some(error) = policy(&labels).1.first() {
+                return Err(format!("defaults.{key}: {}", error.body()));
+            }
         }
         if let Some(unknown) = defaults.keys().next() {
             let known = DEFAULTS.map(|(key, _)| key).join(", ");
             return Err(format!("defaults: unknown field `{unknown}`, expected one of {known}"));
         }
 
-        let (defaults, errors) = Policy::of(&json!({"metadata": {"labels": labels}}));
-        match errors.first() {
-            Some(error) => Err(format!("defaults: {}", error.body())),
-            None => Ok(Self { defaults, exemptions }),
-        }
+        Ok(Self { defaults: policy(&labels).0, exemptions })
     }
 
     /// The policy of a namespace, and the errors of its labels.

@@ -244,3 +244,57 @@ fn unusable_settings_fail_the_start_and_the_upgrade_check() {
         }
     }
 }
+
+#[test]
+fn errors_in_configuration_files_name_the_path_of_the_field() {
+    let servers = Servers::new();
+    servers.init("a", "");
+    let refusal = |flag: &str, kind: &str, content: &str| {
+        servers.write("file.yaml", &format!("apiVersion: apiserver.config.k8s.io/v1\nkind: {kind}\n{content}"));
+        servers.run(&format!("server --config a/server.yaml --check-config --{flag} file.yaml")).fails()
+    };
+
+    for (webhook, wanted) in [
+        ("timeout: 3", "authorizers[1].webhook.timeout: invalid type"),
+        ("failurePolicy: Allow", "authorizers[1].webhook.failurePolicy: unknown variant"),
+        ("connectionInfo: {}", "authorizers[1].webhook.connectionInfo: missing field `type`"),
+        ("matchConditions: [{name: a}]", "authorizers[1].webhook.matchConditions[0]: unknown field `name`"),
+    ] {
+        let content = format!("authorizers: [{{type: Node, name: node}}, {{webhook: {{{webhook}}}}}]");
+        contains(&refusal("authorization-config", "AuthorizationConfiguration", &content), wanted);
+    }
+
+    let header = "apiVersion: pod-security.admission.config.k8s.io/v1, kind: PodSecurityConfiguration";
+    let inline = |fields: &str| format!("configuration: {{{header}, {fields}}}");
+    for (entry, wanted) in [
+        ("path: []".to_owned(), "plugins[0].path: invalid type"),
+        (inline("exemptions: {usernames: ann}"), r#"plugins[0] ("PodSecurity"): exemptions.usernames: invalid type"#),
+        (inline("defaults: {warn: strict}"), r#"plugins[0] ("PodSecurity"): defaults.warn: "#),
+    ] {
+        let content = format!("plugins: [{{name: PodSecurity, {entry}}}]");
+        contains(&refusal("admission-control-config-file", "AdmissionConfiguration", &content), wanted);
+    }
+}
+
+#[test]
+fn status_warns_while_security_settings_differ_between_servers() {
+    let servers = Servers::found("abc", "");
+    let enable_plugin = |name: char| {
+        servers.stop(&name.to_string());
+        servers.append(name, "enable-admission-plugins: [AlwaysPullImages]\n");
+        servers.start(&name.to_string());
+    };
+    let warning = |name: char| {
+        let missing = "enable-admission-plugins=AlwaysPullImages";
+        format!("Warning: {name} lacks security settings of another server: {missing}. Give all the same ones.")
+    };
+
+    for (changed, lacking) in [('a', "bc"), ('b', "c"), ('c', "")] {
+        enable_plugin(changed);
+        servers.until(&format!("the status succeeds and warns of {lacking:?}"), || {
+            let status = servers.at('a', "status");
+            let warnings = status.stdout.lines().filter(|line| line.contains("security settings"));
+            status.code == 0 && warnings.eq(lacking.chars().map(warning))
+        });
+    }
+}

@@ -3,6 +3,8 @@
 //! An unknown field is an error. Error messages never repeat a value, which may be a secret. A reloaded file replaces
 //! the active configuration only if it is valid ([`Reloader`]).
 
+mod error_path;
+
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -104,7 +106,14 @@ pub(crate) fn parse<T: DeserializeOwned>(text: &str, kind: &str, versions: &[&st
         let known = versions.join(" or ");
         return Err(format!("this is kind {found_kind:?} in version {found_version:?}, not {kind} in {known}"));
     }
-    serde_json::from_value(document).map_err(|error| without_values(&error.to_string()))
+
+    T::deserialize(&document).map_err(|error| {
+        let why = without_values(&error.to_string());
+        match error_path::find::<T>(&document) {
+            Some(path) => format!("{path}: {why}"),
+            None => why,
+        }
+    })
 }
 
 /// Removes nulls, which Go treats as absent.
@@ -223,7 +232,8 @@ pub(crate) mod tests {
         assert_eq!(read("names: [a, b]"), Ok("a,b".into()));
         assert_eq!(read("names:"), Ok(String::new()));
         for (rest, want) in [
-            ("names: hush", "invalid type: a text, expected a sequence"),
+            ("names: hush", "names: invalid type: a text, expected a sequence"),
+            ("names: [a, [hush]]", "names[1]: invalid type: sequence"),
             ("name: hush", "unknown field `name`, expected `names`"),
             ("names: [hush", "this is no YAML"),
             ("names: [a]\nnames: [hush]", "duplicate key"),
