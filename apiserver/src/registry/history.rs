@@ -52,6 +52,9 @@ const OMITTED: &[Omit] = &[
         ],
     ),
 ];
+/// The fields that a routine status update changes. kubectl's copy is not one: it decides what the next apply removes.
+const ROUTINE: &[Omit] =
+    &[Omit("status", &[]), Omit("metadata", &[Omit("resourceVersion", &[]), Omit("generation", &[])])];
 
 /// A field, and the fields to omit below it. Without any, it is omitted itself.
 struct Omit(&'static str, &'static [Omit]);
@@ -215,9 +218,9 @@ fn is_recorded(kind: &Kind, subresource: &str, action: &Action, object: &Object,
     }
 }
 
-/// Whether two states differ in a field that the history keeps.
+/// Whether two states differ by more than a routine status update.
 fn differs(before: &[u8], after: &[u8]) -> bool {
-    let (Some(before), Some(after)) = (without(before, OMITTED), without(after, OMITTED)) else { return true };
+    let (Some(before), Some(after)) = (without(before, ROUTINE), without(after, ROUTINE)) else { return true };
     if before.get() == after.get() {
         return false;
     }
@@ -347,5 +350,13 @@ mod tests {
         let before = br#"{"metadata":{"name":"a","uid":"u","resourceVersion":"1"},"status":1}"#;
         assert!(!differs(before, br#"{"metadata":{"uid":"u","name":"a","resourceVersion":"2"},"status":2}"#));
         assert!(differs(before, br#"{"metadata":{"name":"a","uid":"u","labels":{"a":"b"}},"status":1}"#));
+    }
+
+    #[test]
+    fn last_applied_configuration_is_a_difference() {
+        let applied = |copy: &str| {
+            json!({"metadata": {"annotations": {"kubectl.kubernetes.io/last-applied-configuration": copy}}}).to_string()
+        };
+        assert!(differs(applied("a").as_bytes(), applied("b").as_bytes()));
     }
 }
