@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use nix::unistd::geteuid;
 use pintle_base::{clock, ports};
+use pintle_common::admin_api::{self, UserEntry};
 use pintle_common::admin_client::store_probe;
 use pintle_common::config::{DEFAULT_CLUSTER_CIDR, DEFAULT_SERVICE_CIDR, Runtime};
 use pintle_common::exit::{self, Exit};
@@ -386,17 +387,25 @@ impl Up {
                 join_token::create(https, state.balancer, &authority.fingerprint()?, wanted).await?
             }
         };
+        let removed = self.removed_nodes(state, https).await;
+        for node in &removed {
+            eprintln!("warning: node {node} was removed; to let it join again, delete `pki` in its data directory");
+        }
         for agent in &state.agents {
             nodes::start(&self.layout, state, agent, &join, &self.binary, authority, self.templates).await?;
         }
+
+        let agents: Vec<&AgentState> =
+            state.agents.iter().filter(|agent| agent.node_names().iter().any(|node| !removed.contains(node))).collect();
         loop {
-            for agent in &state.agents {
+            for agent in &agents {
                 self.alive(&agent.name)?;
             }
             let started = clock::now();
             let ready = ready_nodes(https, state.balancer).await.unwrap_or_default();
+            let settled = &ready | &removed;
             let waiting: Vec<&str> =
-                state.agents.iter().filter(|agent| !agent.is_ready(&ready)).map(|agent| agent.name.as_str()).collect();
+                agents.iter().filter(|agent| !agent.is_ready(&settled)).map(|agent| agent.name.as_str()).collect();
             if waiting.is_empty() {
                 break;
             }
@@ -404,12 +413,32 @@ impl Up {
             // Poll less often with thousands of nodes, because listing them takes CPU time that they need to join.
             clock::sleep(POLL.max(started.elapsed() * u32::try_from(ready.len() / 500).unwrap_or(0))).await;
         }
-        let names: Vec<&str> = state.agents.iter().map(|agent| agent.name.as_str()).collect();
-        let nodes: u32 = state.agents.iter().map(|agent| u32::from(agent.nodes)).sum();
+        let names: Vec<&str> = agents.iter().map(|agent| agent.name.as_str()).collect();
+        let nodes = state.agents.iter().map(|agent| usize::from(agent.nodes)).sum::<usize>() - removed.len();
         let runtime = if state.agents[0].runtime == Runtime::Cri { "containerd" } else { "simulated" };
-        let more = if nodes as usize > names.len() { format!(", {nodes} nodes") } else { String::new() };
+        let more = if nodes > names.len() { format!(", {nodes} nodes") } else { String::new() };
         self.progress.done(step, &format!("{} Ready (runtime: {runtime}{more})", names.join(" ")));
         Ok(())
+    }
+
+    /// The nodes that `pintle node remove` has locked out. If the servers do not tell, all nodes are waited for.
+    async fn removed_nodes(&self, state: &ClusterState, https: &Https) -> BTreeSet<String> {
+        let mut removed = BTreeSet::new();
+        let path = format!("{}{}", admin_api::ROOT, admin_api::USERS);
+        let Ok((200, body)) = https.get(state.balancer, &path).await else { return removed };
+        let users: Vec<UserEntry> = serde_json::from_slice(&body).unwrap_or_default();
+
+        for user in users.iter().filter(|user| user.revoked.is_some()) {
+            let Some(node) = user.name.strip_prefix("system:node:") else { continue };
+            let agent = state.agents.iter().find(|agent| agent.node_names().iter().any(|name| name == node));
+            // The revocation stays when the node joins again.
+            if agent.is_some_and(|agent| nodes::has_joined(&self.layout, agent))
+                && matches!(https.get(state.balancer, &format!("/api/v1/nodes/{node}")).await, Ok((404, _)))
+            {
+                removed.insert(node.to_owned());
+            }
+        }
+        removed
     }
 
     fn access(&self, state: &mut ClusterState, authority: &Authority, admin: &Leaf, args: &UpArgs) -> Result<()> {

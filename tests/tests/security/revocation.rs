@@ -352,3 +352,22 @@ fn revocation_ends_exec_sessions() {
         assert_speed!(revoked.elapsed() < Duration::from_secs(5), "ended after {:?}", revoked.elapsed());
     }
 }
+
+#[test]
+fn local_cluster_resumes_without_a_removed_node() {
+    let arguments = ["--port", "0", "--servers", "1", "--agents", "2", "--runtime", "simulated"];
+    let cluster = Cluster::named("removed");
+    let resume = || {
+        cluster.pintle(&["cluster", "down", "--keep"]).ok();
+        cluster.bring_up(&arguments);
+        cluster.kubectl(&["get", "nodes", "-o", "jsonpath={.items[*].metadata.name}"]).ok()
+    };
+    cluster.bring_up(&arguments);
+
+    let remove = ["node", "remove", "w2", "--force", "--cluster", cluster.name()];
+    ran(cluster.command(&pintle()).args(remove)).ok();
+    assert_eq!(resume(), "w1");
+
+    std::fs::remove_dir_all(cluster.path("w2/data/pki")).expect("remove");
+    assert_eq!(resume(), "w1 w2");
+}
