@@ -28,8 +28,12 @@ async fn publish(parts: Parts) {
     loop {
         let view = views.borrow_and_update().clone();
         let mut record = compose(&own.borrow_and_update(), parts.settings.version, &view);
+        let keys = parts.identity.authority();
+        if keys.has_rotated_backup_secret() {
+            record.backup_secret_id = keys.backup_secret().ok().map(|secret| secret.id());
+        }
         if !is_witness {
-            let public_keys = parts.identity.authority().service_account_public_keys();
+            let public_keys = keys.service_account_public_keys();
             record.service_account_keys =
                 public_keys.iter().map(|key| hex::encode(&Sha256::digest(key)[..4])).collect();
             record.encryption_keys = parts.encryption.fingerprints();

@@ -172,6 +172,9 @@ pub struct ServerRecord {
     /// See [`Settings::protections`]. Earlier releases record none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub protections: Option<Vec<String>>,
+    /// The ID of the backup secret that it uses, if that was ever rotated.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup_secret_id: Option<String>,
     /// Its addresses, and Raft's history id. A snapshot has neither, and a restore needs both.
     pub member: Option<MemberConfig>,
     pub history: u64,

@@ -62,6 +62,19 @@ pub(super) fn apply(rotation: &Rotation, keys: &mut Authority, received: Option<
     Ok(())
 }
 
+/// A member that uses a secret which `own` does not include. A running rotation repairs that itself.
+pub(super) fn member_ahead<'a>(view: &View, others: &'a [Peer], own: &Secret) -> Option<&'a Peer> {
+    let running = view.rotation.as_ref().filter(|rotation| !rotation.is_finished);
+    if running.is_some_and(|rotation| rotation.kind == RotationKind::BackupSecret) {
+        return None;
+    }
+
+    others.iter().find(|member| {
+        let used = view.servers.get(&member.id).and_then(|record| record.backup_secret_id.as_ref());
+        used.is_some_and(|id| own.candidates().all(|known| known.id() != *id))
+    })
+}
+
 /// A server's end of the exchange.
 #[derive(Default)]
 pub(super) struct Recipient {

@@ -9,10 +9,11 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use pintle_base::clock;
 use pintle_base::task::Group;
+use pintle_common::exit::{self, Exit};
 use pintle_common::kubeconfig_file::{self, ADMIN_KUBECONFIG};
 use pintle_common::pki::{self, Authority};
 
-use super::backup_secret::{Missed, Recipient};
+use super::backup_secret::{self, Missed, Recipient};
 use super::keys::apply;
 use super::{old_keys, plan};
 use crate::blocking::blocking;
@@ -23,6 +24,22 @@ const RETRY: Duration = Duration::from_secs(2);
 
 /// Hands new keys to the API server and the controllers. A witness has neither.
 pub type KeyUsers = Box<dyn Fn(&Authority) -> Result<()> + Send + Sync>;
+
+/// Refuses a server that would write backups under a retired secret, as after its disk was rolled back. The view must be
+/// current.
+pub fn check_backup_secret(parts: &Parts) -> Result<()> {
+    let me = &parts.settings.me;
+    let own = parts.identity.authority().backup_secret()?;
+    let mut others = parts.raft.description().members;
+    others.retain(|member| member.id != me.id);
+
+    let Some(other) = backup_secret::member_ahead(&parts.shared.view(), &others, &own) else { return Ok(()) };
+    let text = format!(
+        "server {} lacks the backup secret that {} uses; copy the files in that server's pki-dir",
+        me.name, other.name
+    );
+    Err(exit::with(Exit::Conflict, text))
+}
 
 /// To be called once the view is current.
 pub fn start(parts: &Parts, users: Option<KeyUsers>, group: &Group) {

@@ -262,6 +262,7 @@ async fn run_member(
         if let Some(verify) = verify_later {
             verify.await?;
         }
+        follower::check_backup_secret(&parts)?;
         if let Some(address) = api_address {
             let api = SocketAddr::new(address, config.listen_api.port());
             api_address::start(api, &parts.identity, &parts.raft, &parts.shared, &server);

@@ -307,3 +307,21 @@ fn leftover_csr_and_join_token_get_no_certificate_from_the_new_ca() {
     assert_eq!(tokens(), 0);
     assert_eq!(servers.read("w/pki/ca.crt"), servers.read("a/pki/ca.crt"));
 }
+
+#[test]
+fn server_with_a_retired_backup_secret_refuses_to_start() {
+    let servers = Servers::found("abc", "");
+    servers.shell("cp -a c/pki earlier").ok();
+    servers.at('a', "rotate backup-secret").ok();
+    // The store then no longer has the record of the first rotation.
+    servers.at('a', "rotate service-account-key --grace 0s").ok();
+
+    servers.stop("c");
+    servers.shell("rm -r c/pki; mv earlier c/pki").ok();
+    servers.spawn('c');
+    contains(&servers.exits('c'), "server c lacks the backup secret");
+
+    servers.shell("cp -a a/pki c/").ok();
+    servers.start("c");
+    servers.at('c', "rotate encryption-key").ok();
+}
