@@ -16,10 +16,13 @@ pub const BODIES_BYTES: usize = 128 * 1024 * 1024;
 /// Minimum charge of a body against [`BODIES_BYTES`], for its task and buffers. This also bounds the number of bodies.
 pub const BODY_COST: usize = 8 * 1024;
 /// Fields and list items that large writes have decoded at once. A tenant gets half, which is about the costliest pod.
-/// A larger write takes that half, and further ones wait. Nodes have a second budget of this size.
+/// A larger write takes that half, and further ones wait. Nodes and administrators each have another such budget.
 pub(crate) const DECODED_VALUES: usize = 260_000;
-/// A write with fewer values, in its body and its stored object together, does not wait for that budget.
+/// A write with fewer values, in its body and its stored object together, does not wait. Such writes of tenants share
+/// a further budget of that size, beyond which they get 429.
 pub(crate) const DECODED_CHARGED_FROM: usize = 1_024;
+/// How long the deletion of a collection waits for the turn of a large object. It holds a seat meanwhile.
+pub(crate) const DECODED_SEATED_WAIT: Duration = Duration::from_secs(2);
 /// Bytes of responses to reads that are encoded but not yet sent: an eighth of the memory, within this range.
 pub(crate) const RESPONSES_BYTES: std::ops::RangeInclusive<usize> = 128 << 20..=1 << 30;
 /// A streamed list, or the initial objects of a watch, are charged at most one part in this many of that budget, so that

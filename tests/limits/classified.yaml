@@ -124,25 +124,67 @@
 - test: node/dataplane/src/dns/mod.rs tcp_queries_stop_exactly_at_their_limit
   limits:
     node/dataplane: DNS_QUERY_BYTES
-
-- reason: A user can reach these, but only with running pods, traffic through a node or very many series, which this suite lacks. They restrict what is
-    done with an object, not whether it is stored.
+- test: observability/collector/src/apps/discover.rs targets_stop_exactly_at_their_limit
   limits:
-    observability/collector: SERIES NAMESPACE_TARGETS POD_SCRAPE_BYTES SERIES_BYTES CLUSTER_RULE_SERIES ALERT_BYTES
+    observability/collector: NAMESPACE_TARGETS
+- test: observability/collector/src/apps/mod.rs response_limit_grows_with_the_budget_exactly_from_its_minimum
+  limits:
+    observability/collector: POD_SCRAPE_BYTES SERIES_BYTES
+- test: observability/collector/src/databases/budget.rs series_of_cluster_rules_stop_exactly_at_their_limit
+  limits:
+    observability/collector: CLUSTER_RULE_SERIES
+- test: observability/collector/src/databases/rules/tests.rs alert_bytes_stop_exactly_at_their_limit
+  limits:
+    observability/collector: ALERT_BYTES
+- test: observability/metrics/src/tsdb/tests/scraping.rs configured_series_are_capped_exactly_at_their_limit
+  limits:
     observability/metrics/src/tsdb: SERIES
+- test: node/dataplane/src/ingress/tests.rs request_head_stops_exactly_at_its_limit
+  limits:
     node/dataplane: HTTP_HEADERS
-    node: MAX_PODS SECRET_VOLUME_BYTES
+- test: node/dataplane/src/permits.rs elastic_pools_stop_exactly_at_their_limits
+  limits:
+    node/dataplane: DNS_IN_FLIGHT DNS_FORWARDED DNS_QUERY_SHARE DNS_FORWARDED_CONNECTIONS INGRESS_CONNECTIONS INGRESS_CLIENT_SHARE
+- test: node/src/pods/admission.rs pods_stop_exactly_at_the_default_limit
+  limits:
+    node: MAX_PODS
+- test: node/src/volumes/memory.rs volume_size_stops_exactly_at_its_limit
+  limits:
+    node: SECRET_VOLUME_BYTES
+- test: apiserver/src/endpoints/edge/permits.rs connections_stop_exactly_at_their_limits
+  limits:
+    apiserver: CONNECTIONS CONNECTIONS_PER_ADDRESS
+- test: apiserver/src/endpoints/flow_control/mod.rs watches_of_all_nodes_stop_exactly_at_their_limit
+  limits:
+    apiserver: NODE_WATCHES
+- test: apiserver/src/storage/watch_cache/watcher.rs unread_watcher_is_terminated_at_event_or_byte_limit
+  limits:
+    apiserver: WATCHER_EVENTS
+- test: apiserver/src/storage/watch_cache/watcher.rs queued_bytes_stop_exactly_at_their_limit
+  limits:
+    apiserver: WATCHER_BYTES
+- test: store/src/readers/tests.rs flow_with_full_queue_is_rejected_and_other_flows_are_not
+  limits:
+    store: RANGES_WAITING_OF_FLOW
+- test: store/src/etcd/flood.rs flood_of_pings_and_settings_closes_connection
+  limits:
+    store: CONTROL_FRAMES
+- test: cmd/src/server/observability.rs queries_of_tenants_stop_exactly_at_their_limits
+  limits:
+    observability/collector: TENANT_QUERIES TENANT_QUERIES_QUEUED
+
+- reason: A million series are too many for a quick test. `series_beyond_the_limit_wait_until_others_end` tests the same check with a limit of two.
+  limits:
+    observability/collector: SERIES
 
 - reason: These bound concurrent load, not one input. The same request succeeds later, and nothing is stored.
   limits:
-    apiserver: RESPONSES_BYTES CONNECTIONS CONNECTIONS_PER_ADDRESS STREAMS SEATS NODE_WATCHES
-      WATCHER_EVENTS WATCHER_BYTES WATCHER_SWEEP_BYTES PAST_WATCHES
-    store: WATCHERS WATCHERS_PER_STREAM RANGES_WAITING RANGES_WAITING_OF_FLOW RESPONSES_BYTES RESPONSES_BYTES_PER_CONNECTION SNAPSHOTS CONNECTIONS
-      STREAMS_PER_CONNECTION UNREADABLE CONTROL_FRAMES
-    observability/collector: QUERIES TENANT_QUERIES TENANT_QUERIES_QUEUED
+    apiserver: RESPONSES_BYTES STREAMS SEATS WATCHER_SWEEP_BYTES PAST_WATCHES
+    store: WATCHERS WATCHERS_PER_STREAM RANGES_WAITING RESPONSES_BYTES RESPONSES_BYTES_PER_CONNECTION SNAPSHOTS CONNECTIONS STREAMS_PER_CONNECTION
+      UNREADABLE
+    observability/collector: QUERIES
     node: STREAMS HEALTH_CONNECTIONS KUBELET_CONNECTIONS
-    node/dataplane: DNS_IN_FLIGHT DNS_FORWARDED DNS_QUERY_SHARE DNS_FORWARDED_CONNECTIONS DNS_CONNECTIONS DNS_SHARE DNS_WAITING_IN_OUTAGE
-      INGRESS_CONNECTIONS INGRESS_CLIENT_SHARE INGRESS_STREAMS PASSWORD_CHECKS
+    node/dataplane: DNS_CONNECTIONS DNS_SHARE DNS_WAITING_IN_OUTAGE INGRESS_STREAMS PASSWORD_CHECKS
 
 - reason: These shorten a message, a status, a log record or a page of results. They refuse no input.
   limits:
@@ -171,6 +213,7 @@
     apiserver: BODY_COST RESPONSE_MAX_PART ENCODED_MAX_PERCENT RESPONSE_CHARGED_FROM STREAMS_PART NODES_PART
     observability/logs/src/logql: REGEXP_PART_BYTES CAPTURES_OF_A_PART LABEL_OVERHEAD_BYTES
     observability/collector: LABEL_OVERHEAD
+    controllers: GATEWAY_COMPRESSION_RATIO
     node/dataplane: INGRESS_SECRET_SHARE
     scheduler/src/plugins/devices: STEP_NANOS NODE_STEPS_MIN EVALUATION_STEPS ATTRIBUTE_STEPS COST_STEPS COMPILE_STEPS
 
@@ -206,6 +249,7 @@
       COLLECT_RETRIES OWNER_QUIET_RETRIES ORPHANED_OWNERS ENDED_PODS UNCOUNTED_PODS MISSED_RUNS NAMESPACE_PAGE NAMESPACE_DELETES NAMESPACE_GROUPS
       NODE_POD_WRITES COUNTDOWN_CHECKPOINTS LARGE_ZONE ZONE_LOST_PERCENT ZONE_LOSSES REVISION_NAMES REVISION_PREFIX DAEMON_BURST SCALE_TRIES
       DNS_ENDPOINTS INGRESS_POLLED_NODES INGRESS_POLICY_PODS ACME_ORDERS ACME_RETRY_MINUTES LEGACY_TOKEN_UNUSED_DAYS FENCING_DELETIONS
+      GATEWAY_FIT_ROUNDS
     node: JOINS STATUS_WAITING STATUS_IN_FLIGHT STARTS_IN_FLIGHT SIMULATED_SLOWDOWN REFERENCES_CACHED VOLUME_OPERATIONS STREAM_FRAMES FRAME_BYTES
       LOG_ROTATE_BYTES LOG_FILES NFT_CACHED_BYTES PROXY_VERIFY_SHARE PROXY_LISTING PROXY_SETS PROXY_CONNECTIONS BALANCER_CANDIDATES
       ADDRESS_HEARTBEAT_TICKS ADDRESS_SILENCE_TICKS ADDRESS_PROBES ADDRESS_STAGGER_TICKS ADDRESS_SETTLE_TICKS ADDRESS_ABSENCE_TICKS

@@ -124,14 +124,17 @@ class Server:
         return self.tls.wrap_socket(connection, server_hostname="127.0.0.1") if self.tls else connection
 
     @contextmanager
-    def stream(self, method: str, path: str, body: Any = None, media: str = JSON, accept: str = JSON) -> Iterator[http.client.HTTPResponse]:
-        """Sends `body` as JSON, unless it is bytes."""
+    def stream(self, method: str, path: str, body: Any = None, media: str = JSON, accept: str = JSON, user: str = "") -> Iterator[http.client.HTTPResponse]:
+        """Sends `body` as JSON, unless it is bytes. Impersonates `user`, if given."""
+        headers = {"Content-Type": media, "Accept": accept, "User-Agent": "limits"}
+        if user:
+            headers["Impersonate-User"] = user
         if body is not None and not isinstance(body, bytes):
             body = compact(body)
         connection = http.client.HTTPConnection("127.0.0.1", self.port)
         connection.sock = self.connect()
         try:
-            connection.request(method, path, body, {"Content-Type": media, "Accept": accept, "User-Agent": "limits"})
+            connection.request(method, path, body, headers)
             yield connection.getresponse()
         finally:
             connection.close()

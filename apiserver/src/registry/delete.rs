@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::StreamExt;
 use jiff::Timestamp;
+use pintle_api::codec::Outline;
 use pintle_api::kinds::Kind;
 use pintle_api::meta::{FINALIZER_FOREGROUND, FINALIZER_ORPHAN, Meta, MetaMut};
 use pintle_api::status::Status;
@@ -208,9 +209,25 @@ impl Registry {
         how: &DeleteOptions,
         options: &WriteOptions,
     ) -> Result<(i64, Vec<Arc<Object>>), Status> {
+        self.delete_collection_within(kind, list, how, options, |_| std::future::ready(Ok(()))).await
+    }
+
+    /// As [`Self::delete_collection`], but holds a reservation for the values of each object while it is decoded.
+    pub(crate) async fn delete_collection_within<T, F: Future<Output = Result<T, Status>>>(
+        &self,
+        kind: &Arc<Kind>,
+        list: &ListOptions,
+        how: &DeleteOptions,
+        options: &WriteOptions,
+        reserve: impl Fn(usize) -> F + Copy,
+    ) -> Result<(i64, Vec<Arc<Object>>), Status> {
         let page = self.list(kind, list).await?;
         let deletions = futures::stream::iter(page.objects.iter().cloned().map(|object| async move {
-            let result = self.delete(kind, object.namespace(), object.name(), how, options).await;
+            let values = Outline::of(&object.text(false)).values;
+            let result = match reserve(values).await {
+                Ok(_reservation) => self.delete(kind, object.namespace(), object.name(), how, options).await,
+                Err(status) => Err(status),
+            };
             (object, result)
         }));
         let mut running = deletions.buffered(limits::DELETE_PARALLEL);

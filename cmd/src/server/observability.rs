@@ -379,19 +379,19 @@ struct Routes {
     has_webhook: bool,
 }
 
-impl Routes {
-    /// Waits for the user's turn to run a query. Administrators need none, so that they can look into an overload.
-    async fn turn(&self, user: &UserInfo, path: &str) -> Result<Option<Turn<'_>>, Status> {
-        if user.in_group(MASTERS) || !QUERY_PATHS.iter().any(|prefix| path.starts_with(prefix)) {
-            return Ok(None);
-        }
-        if self.queries.requests_of(user) >= TENANT_QUERIES_QUEUED {
-            let text = format!("the limit of {TENANT_QUERIES_QUEUED} queued queries for one user is reached");
-            return Err(Status::too_many_requests(text, 1));
-        }
-        Ok(Some(self.queries.turn(user).await))
+/// Waits for the user's turn to run a query. Administrators need none, so that they can look into an overload.
+async fn query_turn<'a>(queries: &'a FairQueue, user: &UserInfo, path: &str) -> Result<Option<Turn<'a>>, Status> {
+    if user.in_group(MASTERS) || !QUERY_PATHS.iter().any(|prefix| path.starts_with(prefix)) {
+        return Ok(None);
     }
+    if queries.requests_of(user) >= TENANT_QUERIES_QUEUED {
+        let text = format!("the limit of {TENANT_QUERIES_QUEUED} queued queries for one user is reached");
+        return Err(Status::too_many_requests(text, 1));
+    }
+    Ok(Some(queries.turn(user).await))
+}
 
+impl Routes {
     async fn test_webhook(&self, user: &UserInfo) -> Result<Response, Status> {
         if !user.in_group(MASTERS) {
             return Err(Status {
@@ -418,7 +418,7 @@ impl Routes {
         if head.method == Method::POST && head.uri.path() == "/pintle/v1/alerts/test" {
             return self.test_webhook(&user).await;
         }
-        let _turn = self.turn(&user, head.uri.path()).await?;
+        let _turn = query_turn(&self.queries, &user, head.uri.path()).await?;
         let mut parameters = match head.method {
             Method::GET => Vec::new(),
             Method::POST => {
@@ -447,6 +447,8 @@ impl pintle_collector::Visitor for Visitor {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
+
     use super::*;
 
     fn read(retention: &str) -> Result<Options> {
@@ -483,5 +485,20 @@ mod tests {
             let error = alerts.receiver().err().expect(url);
             assert!(!format!("{error:#} {alerts:?}").contains("secret"), "{error:#}");
         }
+    }
+
+    #[test]
+    fn queries_of_tenants_stop_exactly_at_their_limits() {
+        let queries = FairQueue::new(TENANT_QUERIES);
+        let user = |index: usize| UserInfo { name: index.to_string(), ..UserInfo::default() };
+        let users: Vec<_> = (0..=TENANT_QUERIES).map(user).collect();
+        let query = |index: usize| Box::pin(query_turn(&queries, &users[index], QUERY_PATHS[0]));
+
+        let running: Vec<_> = (0..users.len()).filter_map(|index| query(index).now_or_never()?.ok()).collect();
+        assert_eq!(running.len(), TENANT_QUERIES);
+
+        let mut waiting: Vec<_> = (1..TENANT_QUERIES_QUEUED).map(|_| query(0)).collect();
+        assert!(waiting.iter_mut().all(|query| query.now_or_never().is_none()));
+        assert!(matches!(query(0).now_or_never(), Some(Err(status)) if status.code == 429));
     }
 }

@@ -96,6 +96,7 @@ impl Drop for Permit {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits;
 
     #[test]
     fn one_client_gets_its_share_and_all_together_no_more_than_there_is() {
@@ -120,5 +121,25 @@ mod tests {
         let grab = |last: u8| std::iter::from_fn(|| permits.take([192, 0, 2, last].into())).collect::<Vec<_>>();
         let held = [1, 2, 3].map(grab);
         assert_eq!(held.each_ref().map(Vec::len), [7500, 1875, 469]);
+    }
+
+    #[test]
+    fn elastic_pools_stop_exactly_at_their_limits() {
+        for (all, factor) in [
+            (limits::DNS_IN_FLIGHT, limits::DNS_QUERY_SHARE),
+            (limits::DNS_FORWARDED, limits::DNS_QUERY_SHARE),
+            (limits::DNS_FORWARDED_CONNECTIONS, limits::DNS_QUERY_SHARE),
+            (limits::INGRESS_CONNECTIONS, limits::INGRESS_CLIENT_SHARE),
+        ] {
+            let permits = Permits::elastic(all, factor);
+            let take = |client: usize| permits.take((client as u32).to_be_bytes().into());
+
+            let mut held: Vec<_> = (0..all).map_while(|_| take(0)).collect();
+            assert_eq!(held.len(), (all * factor).div_ceil(factor + 1));
+            held.extend((1..=all).map_while(take));
+            assert_eq!(held.len(), all);
+            held.pop();
+            assert!(take(all).is_some());
+        }
     }
 }

@@ -423,4 +423,15 @@ mod tests {
         pod.metadata.annotations = Some([("kubernetes.io/config.mirror".to_owned(), "hash".to_owned())].into());
         assert!(pressed(&pod, &host).is_none());
     }
+
+    #[test]
+    fn pods_stop_exactly_at_the_default_limit() {
+        let most = crate::limits::MAX_PODS;
+        for count in most - 1..=most + 1 {
+            let allocatable = Amounts::of([("pods", most.to_string().as_str())]);
+            let host = Host { allocatable, others: taken([("pods", (count - 1).to_string().as_str())]), ..host() };
+            let reason = refusal(&pod(&json!({})), &host).map(|verdict| verdict.reason);
+            assert_eq!(reason.as_deref(), (count > most).then_some("OutOfpods"), "{count}");
+        }
+    }
 }

@@ -251,4 +251,18 @@ mod tests {
         set_up(Stage::Start);
         assert!(world.is_in_memory() && size() == 1 << 20);
     }
+
+    #[test]
+    fn volume_size_stops_exactly_at_its_limit() {
+        if !may_mount() {
+            return;
+        }
+        let most = limits::SECRET_VOLUME_BYTES;
+        for size in most - 1..=most + 1 {
+            let world = World::new();
+            ensure(&world.target(), Stage::Start).expect("mounted");
+            let error = fs::write(world.target().join("key"), vec![1; size]).err().map(|error| error.kind());
+            assert_eq!(error, (size > most).then_some(io::ErrorKind::StorageFull), "{size}");
+        }
+    }
 }

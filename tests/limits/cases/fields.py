@@ -1,6 +1,9 @@
 """Upstream's bounds on single fields, which are constants in api/src/validate."""
 
+import base64
+import subprocess
 from collections.abc import Callable
+from datetime import datetime, timedelta
 from typing import Any
 
 import yaml  # type: ignore[import]
@@ -11,11 +14,13 @@ from trials import CORE, MERGE_PATCH, Object, Trial, case, scenario
 
 # The collection, the object, and optionally a status to set afterwards.
 Input = tuple[str, Object] | tuple[str, Object, Object]
-CONTAINER = {"name": "c", "image": "i"}
+CONTAINER: Object = {"name": "c", "image": "i"}
 TIME = "2026-01-01T00:00:00Z"
+DAY = 86_400
 DRIVER = "example.com"
 ADMISSION = "/apis/admissionregistration.k8s.io/v1"
 CERTIFICATES = "/apis/certificates.k8s.io/v1"
+POD_CERTIFICATES = f"{CERTIFICATES}/namespaces/default/podcertificaterequests"
 FLOW_CONTROL = "/apis/flowcontrol.apiserver.k8s.io/v1"
 RESOURCE = "/apis/resource.k8s.io/v1"
 STORAGE = "/apis/storage.k8s.io/v1"
@@ -257,6 +262,7 @@ bound("devices/slice:DEVICES_MAX", "spec.devices", lambda n: resource_slice(devi
 bound("devices/slice:LARGE_DEVICES_MAX", "spec.devices", lambda n: resource_slice(devices=named(n, taints=taints(1))))
 bound("devices/slice:PROPERTIES_MAX", "attributes and capacities", lambda n: device(capacity=counters(n)))
 bound("devices/slice:ATTRIBUTE_BYTES_MAX", "attributes", lambda n: device(attributes={"a": {"string": "x" * n}}))
+bound("devices/slice:ATTRIBUTE_VALUES_MAX", "attribute values", lambda n: device(attributes={"a": {"ints": list(range(n))}}))
 bound("devices/slice:TAINTS_MAX", "taints: Too many", lambda n: device(taints=taints(n)))
 bound("devices/slice:COUNTER_SETS_MAX", "sharedCounters", lambda n: resource_slice(sharedCounters=named(n, counters=counters(1))))
 bound("devices/slice:COUNTERS_MAX", "counters: Too many", lambda n: resource_slice(sharedCounters=named(1, counters=counters(n))))
@@ -299,6 +305,82 @@ def trust_bundle(size: int) -> Input:
 
 bound("certificate:SIGNER_BYTES_MAX", "signerName", lambda n: signing_request(signerName=f"{domain(253)}/{domain(n - 254)}"))
 bound("trust_bundle:BUNDLE_BYTES_MAX", "spec.trustBundle", trust_bundle)
+
+
+@case("api/src/validate/meta.rs:FIELD_MANAGER_MAX", "^422 .*manager: Too long")
+def embedded_field_manager(trial: Trial, size: int) -> Response:
+    collection = trial.custom({"type": "object", "x-kubernetes-embedded-resource": True, "x-kubernetes-preserve-unknown-fields": True})
+    metadata = {"managedFields": [{"manager": "x" * size, "operation": "Update"}]}
+    return trial.create(collection, {"spec": {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}})
+
+
+@case("api/src/validate/pod_status.rs:HEALTH_MESSAGE_BYTES_MAX", "^422 .*message: Too long")
+def device_health_message(trial: Trial, size: int) -> Response:
+    resource = f"{DRIVER}/device"
+    container: Object = {**CONTAINER, "resources": {"limits": {resource: "1"}}}
+    trial.create(f"{CORE}/serviceaccounts", {}).ok()
+    trial.create(f"{CORE}/pods", {"spec": {"serviceAccountName": trial.name, "schedulerName": "none", "containers": [container]}}).ok()
+
+    health = {"name": resource, "resources": [{"resourceID": "d", "health": "Healthy", "message": "x" * size}]}
+    status: Object = {"containerStatuses": [{**CONTAINER, "allocatedResourcesStatus": [health]}]}
+    return trial.patch(f"{CORE}/pods", {"status": status}, MERGE_PATCH, "/status")
+
+
+def openssl(trial: Trial, arguments: str) -> bytes:
+    return subprocess.run(["openssl", *arguments.split()], cwd=trial.server.directory, check=True, capture_output=True, timeout=60).stdout
+
+
+def request_pod_certificate(trial: Trial, stub_bytes: int = 1000, **fields: Any) -> Response:
+    """Leaves the key in `pod.key`. Ed25519 signatures have a fixed size."""
+    def stub(padding: int) -> bytes:
+        return openssl(trial, f"req -new -newkey ed25519 -nodes -keyout pod.key -subj /CN=p -outform DER -addext nsComment={'x' * padding}")
+
+    overhead = len(stub(500)) - 500
+    spec = {f"{subject}{key}": "a" for subject in ["pod", "serviceAccount", "node"] for key in ["Name", "UID"]}
+    spec |= {"signerName": "example.com/s", "stubPKCS10Request": base64.b64encode(stub(stub_bytes - overhead)).decode()}
+    return trial.create(POD_CERTIFICATES, {"spec": {**spec, **fields}})
+
+
+def issue_pod_certificate(trial: Trial, chain_bytes: int = 0, refresh_after: int = 3600) -> Response:
+    request_pod_certificate(trial, maxExpirationSeconds=2 * DAY).ok()
+    openssl(trial, "req -x509 -key pod.key -subj /CN=p -days 1 -out pod.crt")
+    dates = openssl(trial, "x509 -in pod.crt -noout -dates").decode().splitlines()
+    start, end = (datetime.strptime(line.split("=")[1], "%b %d %H:%M:%S %Y GMT") for line in dates)
+
+    # openssl reads the clock twice, so the lifetime can be a second longer than a day.
+    origin = start if refresh_after < DAY // 2 else end - timedelta(days=1)
+    times = {"notBefore": start, "notAfter": end, "beginRefreshAt": origin + timedelta(seconds=refresh_after)}
+    status: Object = {key: f"{time.isoformat()}Z" for key, time in times.items()}
+    status["conditions"] = conditions(1, type="Issued")
+    status["certificateChain"] = (trial.server.directory / "pod.crt").read_text().ljust(chain_bytes)
+    return trial.patch(POD_CERTIFICATES, {"status": status}, MERGE_PATCH, "/status")
+
+
+@case("api/src/validate/pod_certificate.rs:UID_BYTES_MAX", "^422 .*podUID: Too long")
+def pod_certificate_uid(trial: Trial, size: int) -> Response:
+    return request_pod_certificate(trial, podUID="x" * size)
+
+
+@case("api/src/validate/pod_certificate.rs:STUB_BYTES_MAX", "^422 .*stubPKCS10Request: Too long")
+def pod_certificate_stub(trial: Trial, size: int) -> Response:
+    return request_pod_certificate(trial, size)
+
+
+@case("api/src/validate/pod_certificate.rs:CHAIN_BYTES_MAX", "^422 .*certificateChain: Too long")
+def pod_certificate_chain(trial: Trial, size: int) -> Response:
+    return issue_pod_certificate(trial, size)
+
+
+@scenario
+def pod_certificate_times(trial: Trial) -> None:
+    def check_range(field: str, least: int, most: int, attempt: Callable[[Trial, int], Response]) -> None:
+        for size in [least - 1, least, least + 1, most - 1, most, most + 1]:
+            refusal = attempt(Trial(trial.server, f"{field.lower()}-{size}", trial.objects), size).refusal
+            assert not refusal if least <= size <= most else field in refusal, f"{size}: {refusal or 'accepted'}"
+
+    margin = value("api/src/validate/pod_certificate.rs:REFRESH_MARGIN")
+    check_range("maxExpirationSeconds", 3600, 91 * DAY, lambda own, n: request_pod_certificate(own, maxExpirationSeconds=n))
+    check_range("beginRefreshAt", margin, DAY - margin, lambda own, n: issue_pod_certificate(own, refresh_after=n))
 
 
 def check_minimum(trial: Trial, limit: str, field: str, collection: str, body: Object) -> None:

@@ -1,7 +1,9 @@
 """Inputs that take far more memory than their size. The server's memory cap is part of each check."""
 
 import socket
-from concurrent.futures import ThreadPoolExecutor
+import time
+from concurrent.futures import ThreadPoolExecutor, as_completed
+from typing import Any
 
 from inventory import value
 from servers import Response, compact, until
@@ -11,27 +13,76 @@ WEBHOOKS = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations"
 TOO_MANY_PATTERNS = "regular expressions of all versions"
 
 
+def add_webhook(trial: Trial, silent: socket.socket, resource: str, operation: str, **fields: Any) -> None:
+    """It matches the objects whose label `held` is the trial's name."""
+    webhook = {
+        "name": "silent.example.com", "sideEffects": "None", "admissionReviewVersions": ["v1"],
+        "clientConfig": {"url": f"https://127.0.0.1:{silent.getsockname()[1]}"},
+        "objectSelector": {"matchLabels": {"held": trial.name}},
+        "rules": [{"apiGroups": ["*"], "apiVersions": ["v1"], "resources": [resource], "operations": [operation]}],
+    }
+    trial.create(WEBHOOKS, {"webhooks": [{**webhook, **fields}]}).ok()
+
+
 @scenario
 def concurrent_wide_pods(trial: Trial) -> None:
     """A webhook that never responds keeps each decoded pod in memory."""
     def create(containers: int) -> Response:
-        pod = {"metadata": {"name": "p", "labels": {"held": "true"}}, "spec": {"serviceAccountName": trial.name, "containers": [{}] * containers}}
+        pod = {"metadata": {"name": "p", "labels": {"held": trial.name}}, "spec": {"serviceAccountName": trial.name, "containers": [{}] * containers}}
         return trial.server.request("POST", f"{CORE}/pods", pod)
 
     trial.create(f"{CORE}/serviceaccounts", {"automountServiceAccountToken": False}).ok()
     with socket.create_server(("127.0.0.1", 0)) as silent, ThreadPoolExecutor(12) as pool:
-        webhook = {
-            "name": "silent.example.com", "sideEffects": "None", "admissionReviewVersions": ["v1"], "timeoutSeconds": 1,
-            "clientConfig": {"url": f"https://127.0.0.1:{silent.getsockname()[1]}"},
-            "objectSelector": {"matchLabels": {"held": "true"}},
-            "rules": [{"apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"], "operations": ["CREATE"]}],
-        }
-        trial.create(WEBHOOKS, {"webhooks": [webhook]}).ok()
+        add_webhook(trial, silent, "pods", "CREATE", timeoutSeconds=1)
         until("the webhook is called", lambda: "silent.example.com" in create(1).refusal)
 
         # Each takes just over half of the tenant's budget.
         for response in pool.map(create, [value("apiserver:DECODED_VALUES") // 4] * 12):
             assert "silent.example.com" in response.refusal, response.refusal
+
+
+@scenario
+def concurrent_small_pods(trial: Trial) -> None:
+    """A tenant's small writes are refused at their budget, long before the limit on requests in flight."""
+    containers = value("apiserver:DECODED_CHARGED_FROM") - 20
+    count = value("apiserver:DECODED_VALUES") // 2 // containers + 5
+    pod = {"metadata": {"name": "p", "labels": {"held": trial.name}}, "spec": {"serviceAccountName": trial.name, "containers": [{}] * containers}}
+
+    def create() -> Response:
+        with trial.server.stream("POST", f"{CORE}/pods", pod, user="tenant") as response:
+            return Response(response.status, response.read())
+
+    trial.create(f"{CORE}/serviceaccounts", {"automountServiceAccountToken": False}).ok()
+    binding = {"roleRef": {"kind": "ClusterRole", "name": "admin"}, "subjects": [{"kind": "User", "name": "tenant"}]}
+    trial.create("/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings", binding).ok()
+    with ThreadPoolExecutor(count) as pool, socket.socket() as silent:
+        silent.bind(("127.0.0.1", 0))
+        add_webhook(trial, silent, "pods", "CREATE", timeoutSeconds=30)
+        until("the webhook is called", lambda: "silent.example.com" in create().refusal)
+
+        silent.listen(count)
+        requests = [pool.submit(create) for _ in range(count)]
+        assert any(request.result().code == 429 for request in as_completed(requests)), "none is refused"
+
+
+@scenario
+def collection_of_wide_objects(trial: Trial) -> None:
+    """Each object takes over half of the tenant's budget, so a silent webhook gets the next only after its timeout."""
+    collection = trial.custom()
+    for index in range(3):
+        wide = {"metadata": {"name": f"n{index}", "labels": {"held": trial.name}}, "spec": [0] * (value("apiserver:DECODED_VALUES") // 4)}
+        trial.server.request("POST", collection, wide).ok()
+
+    def seconds_to_delete(path: str) -> float:
+        began = time.monotonic()
+        until("the delete is complete", lambda: trial.server.request("DELETE", path).code != 429)
+        return time.monotonic() - began
+
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        add_webhook(trial, silent, "things", "DELETE", timeoutSeconds=1, failurePolicy="Ignore")
+        until("the webhook is called", lambda: seconds_to_delete(f"{collection}/n0?dryRun=All") >= 1)
+        assert seconds_to_delete(collection) >= 3, "the objects were decoded at once"
+    assert not trial.server.request("GET", collection).json()["items"]
 
 
 def create_limited(trial: Trial, ranges: list[Object], containers: int) -> Response:
@@ -85,6 +136,13 @@ def large_patterns(trial: Trial) -> None:
     for schema in [with_patterns(30, r"\pL{200}"), {"type": "string", "maxLength": 10, "x-kubernetes-validations": rules}]:
         refusal = trial.define(schema).refusal
         assert TOO_MANY_PATTERNS in refusal, refusal or "accepted"
+
+
+@scenario
+def repeated_pattern(trial: Trial) -> None:
+    """Compiling each occurrence would exceed the request's timeout."""
+    field = {"type": "string", "pattern": r"\pL{50}"}
+    trial.define({"type": "object", "properties": {f"f{index}": field for index in range(5000)}}).ok()
 
 
 @scenario

@@ -3,8 +3,10 @@
 //!
 //! Those four may only restrict values that are described elsewhere. The one exception is `x-kubernetes-int-or-string`.
 
+use std::collections::HashMap;
+
 use pintle_api::limits::PATTERN_BYTES_MAX;
-use pintle_api::pattern;
+use pintle_api::pattern::{self, PatternError};
 use pintle_api::status::FieldError;
 use serde_json::Value;
 
@@ -18,24 +20,34 @@ enum Level {
     Field,
 }
 
+/// Compiles each pattern of a schema once, because the limit on patterns counts equal ones once.
+#[derive(Default)]
+struct Patterns(HashMap<String, Option<PatternError>>);
+
+impl Patterns {
+    fn error_of(&mut self, text: &str) -> Option<&PatternError> {
+        self.0.entry(text.to_owned()).or_insert_with(|| pattern::compile(text, PATTERN_BYTES_MAX).err()).as_ref()
+    }
+}
+
 /// The violations, sorted by their text.
 pub(super) fn check(schema: Props<'_>, at: &LazyPath<'_>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    node(schema, Level::Root, at, &mut errors);
+    node(schema, Level::Root, at, &mut Patterns::default(), &mut errors);
     complete(schema, Some(schema), at, at, &mut errors);
     errors.0.sort_by_cached_key(ToString::to_string);
     errors.0
 }
 
-fn node(s: Props<'_>, level: Level, at: &LazyPath<'_>, errors: &mut Errors) {
+fn node(s: Props<'_>, level: Level, at: &LazyPath<'_>, patterns: &mut Patterns, errors: &mut Errors) {
     if s.ty() == "array" && s.schema("items").is_none() {
         errors.required(&at.child("items"), "must be specified");
     }
     if let Some(items) = s.schema("items") {
-        node(items, Level::Item, &at.child("items"), errors);
+        node(items, Level::Item, &at.child("items"), patterns, errors);
     }
     for (name, property) in s.map("properties") {
-        node(property, Level::Field, &at.child("properties").key(name), errors);
+        node(property, Level::Field, &at.child("properties").key(name), patterns, errors);
     }
     let additional = at.child("additionalProperties");
     if s.get("additionalProperties").is_some() {
@@ -43,7 +55,7 @@ fn node(s: Props<'_>, level: Level, at: &LazyPath<'_>, errors: &mut Errors) {
             errors.forbidden(&additional, "must not be used at the root");
         }
         if let Some(values) = s.schema("additionalProperties") {
-            node(values, Level::Field, &additional, errors);
+            node(values, Level::Field, &additional, patterns, errors);
         }
     }
     let embedded = s.flag("x-kubernetes-embedded-resource");
@@ -56,7 +68,7 @@ fn node(s: Props<'_>, level: Level, at: &LazyPath<'_>, errors: &mut Errors) {
     }
     let in_any = is_int_or_string(s.list("anyOf"));
     let in_all = s.list("allOf").first().is_some_and(|first| is_int_or_string(Props(first).list("anyOf")));
-    junctors(s, in_any, in_all, at, errors);
+    junctors(s, in_any, in_all, at, patterns, errors);
     ty(s, level, embedded, at, errors);
     if embedded && s.get("additionalProperties").is_some() {
         errors.forbidden(&additional, "must not be used if x-kubernetes-embedded-resource is set");
@@ -125,18 +137,25 @@ fn is_int_or_string(list: &[Value]) -> bool {
     matches!(list, [first, second] if only(first, "integer") && only(second, "string"))
 }
 
-fn junctors(s: Props<'_>, skip_any: bool, skip_first_all: bool, at: &LazyPath<'_>, errors: &mut Errors) {
+fn junctors(
+    s: Props<'_>,
+    skip_any: bool,
+    skip_first_all: bool,
+    at: &LazyPath<'_>,
+    patterns: &mut Patterns,
+    errors: &mut Errors,
+) {
     for (key, list) in [("anyOf", s.list("anyOf")), ("allOf", s.list("allOf")), ("oneOf", s.list("oneOf"))] {
         for (index, part) in list.iter().enumerate().filter(|_| !(skip_any && key == "anyOf")) {
             let skip = key == "allOf" && index == 0 && skip_first_all;
-            nested(Props(part), skip, &at.child(key).index(index), errors);
+            nested(Props(part), skip, &at.child(key).index(index), patterns, errors);
         }
     }
     if let Some(not) = s.schema("not") {
-        nested(not, false, &at.child("not"), errors);
+        nested(not, false, &at.child("not"), patterns, errors);
     }
     let own = s.text("pattern");
-    if let Some(error) = pattern::compile(own, PATTERN_BYTES_MAX).err().filter(|_| !own.is_empty()) {
+    if let Some(error) = patterns.error_of(own) {
         errors.invalid(&at.child("pattern"), own, format!("must be a valid regular expression, but isn't: {error}"));
     }
 }
@@ -158,13 +177,13 @@ const FORBIDDEN: &[(&str, &str)] = &[
     ("x-kubernetes-validations", "must be empty to be structural"),
 ];
 
-fn nested(s: Props<'_>, skip_any: bool, at: &LazyPath<'_>, errors: &mut Errors) {
-    junctors(s, skip_any, false, at, errors);
+fn nested(s: Props<'_>, skip_any: bool, at: &LazyPath<'_>, patterns: &mut Patterns, errors: &mut Errors) {
+    junctors(s, skip_any, false, at, patterns, errors);
     if let Some(items) = s.schema("items") {
-        nested(items, false, &at.child("items"), errors);
+        nested(items, false, &at.child("items"), patterns, errors);
     }
     for (name, property) in s.map("properties") {
-        nested(property, false, &at.child("properties").key(name), errors);
+        nested(property, false, &at.child("properties").key(name), patterns, errors);
     }
     let closed = s.get("additionalProperties") == Some(&Value::Bool(false));
     for (key, text) in FORBIDDEN.iter().filter(|(key, _)| s.is_set(key) && !(closed && *key == "additionalProperties"))

@@ -120,6 +120,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Held<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::{CONNECTIONS, CONNECTIONS_PER_ADDRESS};
 
     fn address(text: &str) -> IpAddr {
         text.parse().expect("address")
@@ -144,5 +145,22 @@ mod tests {
     fn ipv6_network_counts_as_one_client() {
         assert_eq!(client(address("2001:db8:1:2:3::4")), client(address("2001:db8:1:2:ffff::1")));
         assert_ne!(client(address("2001:db8:1:2::1")), client(address("2001:db8:1:3::1")));
+    }
+
+    #[tokio::test]
+    async fn connections_stop_exactly_at_their_limits() {
+        let permits = Permits::new(CONNECTIONS, CONNECTIONS_PER_ADDRESS);
+        let take = async |text: &str| permits.take(permits.vacancy().await.expect("open"), address(text));
+
+        let mut held = Vec::new();
+        while let Some(permit) = take("10.0.0.1").await {
+            held.push(permit);
+        }
+        assert_eq!(held.len(), CONNECTIONS_PER_ADDRESS);
+
+        while permits.all.available_permits() > 0 {
+            held.push(take("10.0.0.2").await.expect("a slot"));
+        }
+        assert_eq!(held.len(), CONNECTIONS);
     }
 }

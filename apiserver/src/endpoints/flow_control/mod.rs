@@ -243,4 +243,17 @@ mod tests {
         bodies.pop();
         assert!(throttle.body(&user).is_ok());
     }
+
+    #[test]
+    fn watches_of_all_nodes_stop_exactly_at_their_limit() {
+        let throttle = Throttle::new(Flows::default());
+        let node = |name: &str| UserInfo { name: name.into(), groups: vec![NODES_GROUP.into()], ..UserInfo::default() };
+        let take =
+            |index: usize, watches| throttle.long_of_nodes.take(&node(&index.to_string()), watches).expect("free");
+
+        let _first = take(0, 98);
+        let _others: Vec<_> = (1..limits::NODE_WATCHES / 100).map(|index| take(index, 100)).collect();
+        let last = ["a", "b", "c"].map(|name| throttle.enter(Class::LongRunning, &node(name)));
+        assert_eq!(last.each_ref().map(Result::is_ok), [true, true, false]);
+    }
 }

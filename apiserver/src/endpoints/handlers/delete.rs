@@ -58,8 +58,10 @@ pub(super) async fn collection(
     let list = ListOptions::of_query(&resource_path.kind, &resource_path.namespace, &call.query, false)?;
     let how = delete_options(call, resource_path).await?;
     node_restriction::check_collection_delete(&call.user, &resource_path.kind)?;
+
+    let reserve = |values| handler.throttle.decoded.reserve_seated(&call.user, values);
     let (revision, objects) =
-        handler.ctx.registry.delete_collection(&resource_path.kind, &list, &how, &options).await?;
+        handler.ctx.registry.delete_collection_within(&resource_path.kind, &list, &how, &options, reserve).await?;
     let body = form.list(&Page { revision, objects, ..Page::default() });
     Ok(negotiate::bytes_response(StatusCode::OK, form.accepted.format.media_type(), body))
 }

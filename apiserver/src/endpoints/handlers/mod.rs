@@ -239,9 +239,10 @@ impl Handler {
         // Health probes bypass the limits: an overloaded server must report its health, not 429.
         let permit = if request::probe(&info.path).is_some() { None } else { Some(self.throttle.enter(class, &user)?) };
         let route = self.ctx.aggregation.route(&self.ctx.cache, &info);
-        // This comes before the seat, so that a waiting write holds none.
-        let is_decoded_here = info.is_resource && route.is_none() && mount.is_none();
-        let _decoded = if is_decoded_here { self.throttle.decoded.reserve(&user, values).await } else { None };
+        // This comes before the seat, so that a waiting write holds none. A collection is charged object by object.
+        let is_single_write = class == Class::Mutating && info.is_resource && info.verb != "deletecollection";
+        let is_decoded_here = is_single_write && route.is_none() && mount.is_none();
+        let _decoded = if is_decoded_here { Some(self.throttle.decoded.reserve(&user, values).await?) } else { None };
         let _seat = match class {
             // Aggregated requests take no seat, however long they last. Neither do mounts, whose own API calls take
             // seats.

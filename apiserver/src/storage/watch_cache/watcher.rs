@@ -254,4 +254,16 @@ mod tests {
             assert_eq!(inner.bytes, 0);
         }
     }
+
+    #[test]
+    fn queued_bytes_stop_exactly_at_their_limit() {
+        let most = limits::WATCHER_BYTES;
+        let first = event(1, most - 4096);
+        let overhead = event(2, 1).size() - 1;
+        for size in most - 1..=most + 1 {
+            let queue = Queue::default();
+            assert!(queue.push(&first));
+            assert_eq!(queue.push(&event(2, size - first.size() - overhead)), size <= most, "{size}");
+        }
+    }
 }

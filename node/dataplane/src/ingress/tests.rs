@@ -773,3 +773,20 @@ async fn successor_gets_waiting_clients_and_predecessor_announces_its_close() {
     new.advance(Phase::Serving);
     check(&exchange(waiting, "GET /", &[], "").await, 200, &[]);
 }
+
+/// hyper checks the size between reads, so the byte beyond the limit is held back.
+#[tokio::test(start_paused = true)]
+async fn request_head_stops_exactly_at_its_limit() {
+    let most = limits::HTTP_HEADERS;
+    for size in most - 1..=most + 1 {
+        let mut head = b"GET / HTTP/1.1\r\nHost: a\r\nCookie: ".to_vec();
+        head.resize(size - 4, b'x');
+        head.extend(b"\r\n\r\n");
+
+        let mut stream = serve_in_memory(None);
+        stream.write_all(&head[..size.min(most)]).await.expect("sent");
+        let mut status = [0; 12];
+        stream.read_exact(&mut status).await.expect("a response");
+        assert_eq!(&status, if size <= most { b"HTTP/1.1 404" } else { b"HTTP/1.1 431" }, "{size}");
+    }
+}

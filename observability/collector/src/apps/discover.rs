@@ -52,6 +52,13 @@ pub(super) fn endpoints(pods: &[Arc<Pod>], services: &[Arc<Service>]) -> Vec<End
     of_pods.chain(of_services).take(limits::NAMESPACE_TARGETS + 1).collect()
 }
 
+/// Gives an error to the one endpoint that [`endpoints`] returns beyond the limit.
+pub(super) fn refuse_surplus(endpoints: &mut [Endpoint]) {
+    if let Some(surplus) = endpoints.get_mut(limits::NAMESPACE_TARGETS) {
+        surplus.url = Err(format!("only {} endpoints of a namespace are scraped", limits::NAMESPACE_TARGETS));
+    }
+}
+
 fn annotation<'a>(meta: &'a ObjectMeta, name: &str) -> Option<&'a str> {
     meta.annotations.as_ref()?.get(name).map(String::as_str)
 }
@@ -201,6 +208,21 @@ mod tests {
         for size in most - 1..=most + 1 {
             let labels = (0..size).map(|index| (format!("l{index}"), "x".to_owned())).collect();
             assert_eq!(copied(Some(&labels)).len(), size.min(most));
+        }
+    }
+
+    #[test]
+    fn targets_stop_exactly_at_their_limit() {
+        let most = limits::NAMESPACE_TARGETS;
+        for size in most - 1..=most + 2 {
+            let ports: Vec<_> = (1..=size).map(|port| json!({"containerPort": port})).collect();
+            let pod = json!({"metadata": {"name": "p", "annotations": {"prometheus.io/scrape": "true"}},
+                "spec": {"containers": [{"name": "c", "ports": ports}]}, "status": {"phase": "Running", "podIP": "fd00::1"}});
+            let mut found = endpoints(&[Arc::new(serde_json::from_value(pod).expect("a pod"))], &[]);
+            refuse_surplus(&mut found);
+
+            let scraped = found.iter().filter(|endpoint| endpoint.url.is_ok()).count();
+            assert_eq!((scraped, found.len() - scraped), (size.min(most), usize::from(size > most)));
         }
     }
 }

@@ -61,9 +61,7 @@ impl Scraper {
             let mut endpoints: Vec<Endpoint> = self.without_ended(endpoints, &last).await;
             // Endpoints that hang must not delay those that respond.
             endpoints.sort_by_key(|endpoint| last.get(&endpoint.labels).is_some_and(|last| last.error.is_some()));
-            if let Some(surplus) = endpoints.get_mut(limits::NAMESPACE_TARGETS) {
-                surplus.url = Err(format!("only {} endpoints of a namespace are scraped", limits::NAMESPACE_TARGETS));
-            }
+            discover::refuse_surplus(&mut endpoints);
             let deadline = clock::now() + records.options.interval.max(limits::POD_SCRAPE_TIMEOUT);
             let scrapes = stream::iter(endpoints).map(|endpoint| self.scrape(endpoint, deadline));
             let scraped: Vec<_> =
@@ -122,11 +120,29 @@ impl Scraper {
         let (namespace, name) = (pod.metadata.namespace.as_deref(), pod.metadata.name.as_deref());
         let (id, host) =
             (format!("{}:{}:{}", url.scheme, name.unwrap_or_default(), url.address.port()), url.address.to_string());
-        let most = (budget * limits::SERIES_BYTES).clamp(limits::POD_SCRAPE_BYTES, limits::SCRAPE_BYTES);
+        let most = response_limit(budget);
         let request = self.context.1.server.ask_pod(namespace.unwrap_or_default(), &id, &host, &url.path, most);
         match clock::timeout(limits::POD_SCRAPE_TIMEOUT, request).await {
             Ok(response) => response.map_err(|status| status.message),
             Err(_) => Err(format!("the response did not end within {:?}", limits::POD_SCRAPE_TIMEOUT)),
         }
+    }
+}
+
+/// The most bytes of a response, in a namespace with this budget of series.
+fn response_limit(budget: usize) -> usize {
+    budget.saturating_mul(limits::SERIES_BYTES).clamp(limits::POD_SCRAPE_BYTES, limits::SCRAPE_BYTES)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn response_limit_grows_with_the_budget_exactly_from_its_minimum() {
+        let least = limits::POD_SCRAPE_BYTES;
+        let series = least / limits::SERIES_BYTES;
+        assert_eq!([series - 1, series, series + 1].map(response_limit), [least, least, least + limits::SERIES_BYTES]);
+        assert_eq!(response_limit(usize::MAX), limits::SCRAPE_BYTES);
     }
 }

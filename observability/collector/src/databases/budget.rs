@@ -164,4 +164,18 @@ mod tests {
             assert!(admit(most + 1).is_err_and(|error| error.contains(refusal)), "{refusal}");
         }
     }
+
+    #[test]
+    fn series_of_cluster_rules_stop_exactly_at_their_limit() {
+        let account = Account::ClusterRules("kube-system".to_owned());
+        let most = limits::CLUSTER_RULE_SERIES;
+        for size in most - 1..=most + 1 {
+            let series: Vec<u64> = (0..size as u64).collect();
+            let admitted = Budgets::default().admit(&account, "rule", &series, 0, most);
+            assert_eq!(
+                admitted.map_err(|error| error.contains("cluster's budget")),
+                if size <= most { Ok(()) } else { Err(true) }
+            );
+        }
+    }
 }

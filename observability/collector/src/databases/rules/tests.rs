@@ -13,6 +13,7 @@ struct Scene {
     budgets: Mutex<Budgets>,
     rules: Rules,
     at: Millis,
+    budget: usize,
     starts: HashMap<String, Millis>,
     _directory: tempfile::TempDir,
 }
@@ -27,6 +28,7 @@ impl Scene {
             budgets: Mutex::default(),
             rules: Rules::default(),
             at: 1000 * MINUTE,
+            budget: 100,
             starts: HashMap::new(),
             _directory: directory,
         }
@@ -43,7 +45,7 @@ impl Scene {
             name: namespace.to_owned(),
             sees_all: namespace == "kube-system",
             at: self.at,
-            budget: 100,
+            budget: self.budget,
             starts: self.starts.clone(),
         };
         let files = [RuleFile { name: "f".to_owned(), text: file.to_owned() }];
@@ -149,5 +151,31 @@ fn rules_do_not_look_back_into_an_earlier_namespace() {
 
         scene.starts.insert("a".to_owned(), scene.at + 1);
         assert!(scene.step("", scope, &file)[0].alerts.is_empty(), "{scope}");
+    }
+}
+
+#[test]
+fn alert_bytes_stop_exactly_at_their_limit() {
+    const ALERTS: usize = 128;
+    const ANNOTATIONS: usize = 16;
+    let most = limits::ALERT_BYTES;
+    let overhead = ["alertnameA", "namespacea", "i000", "pxx"].concat().len() + 4 * limits::LABEL_OVERHEAD;
+
+    let mut annotations = Vec::new();
+    for index in 0..ANNOTATIONS {
+        let bytes = most / ALERTS / ANNOTATIONS - if index == 0 { overhead } else { 0 };
+        annotations.push(format!("a{index:02}: {}", "x".repeat(bytes - "a00".len() - limits::LABEL_OVERHEAD)));
+    }
+    let file = file(&format!("{{alert: A, expr: x, annotations: {{{}}}}}", annotations.join(", ")));
+
+    // With `xx` in each alert, they have exactly the limit.
+    for (first, omitted) in [("x", 0), ("xx", 0), ("xxx", 1)] {
+        let sample = |index| {
+            let padding = if index == 0 { first } else { "xx" };
+            format!("x{{i=\"{index:03}\",namespace=\"a\",p=\"{padding}\"}} 1\n")
+        };
+        let samples: String = (0..ALERTS).map(sample).collect();
+        let reports = Scene { budget: 1000, ..Scene::new() }.step(&samples, "a", &file);
+        assert_eq!((reports[0].alerts.len(), reports[0].warning.is_some()), (ALERTS - omitted, omitted > 0), "{first}");
     }
 }

@@ -155,3 +155,11 @@ fn files_are_closed_to_others() {
     assert_eq!(mode(store.directory.path()), 0o700);
     assert_eq!(store.files("").iter().map(|path| mode(path)).collect::<Vec<_>>(), [0o600; 2]);
 }
+
+#[test]
+fn configured_series_are_capped_exactly_at_their_limit() {
+    let most = limits::SERIES;
+    for series in most - 1..=most + 1 {
+        assert_eq!(Store::new(Options { series, ..OPTIONS }).tsdb.policy.series, series.min(most));
+    }
+}
