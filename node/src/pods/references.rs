@@ -254,7 +254,7 @@ impl References {
         for (namespace, name) in released {
             let key = (Kind::Secret, namespace, name);
             if !wanted.contains(&key) {
-                known.remove(&key);
+                BTreeMap::remove(&mut known, &key);
             }
         }
 
