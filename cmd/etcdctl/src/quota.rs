@@ -5,7 +5,6 @@ use pintle_proto::store_v1::{
     PrefixQuota, PrefixUsage, Quota, QuotaListRequest, QuotaListResponse, QuotaName, QuotaRemoveRequest,
     QuotaSetRequest, UserQuota, quota, quota_name,
 };
-use pintle_store::limits::QUOTA_PREFIX_BYTES;
 use serde_json::{Value, json};
 
 use super::grammar::{QuotaCommand, QuotaNameArgs, QuotaSetArgs};
@@ -52,20 +51,12 @@ fn of(words: &[std::ffi::OsString], user: Option<&String>) -> Result<Of, Failure
     }
 }
 
-fn too_long(what: &str, bytes: usize) -> Failure {
-    Failure::bad_args(format!(
-        "the {what} has {bytes} bytes, and a quota allows {QUOTA_PREFIX_BYTES}; use a shorter one"
-    ))
-}
-
 fn quota(args: &QuotaSetArgs) -> Result<Quota, Failure> {
     let QuotaSetArgs { words, of_user, keys, bytes, requests } = args;
     let (keys, bytes, requests) = (*keys, *bytes, *requests);
     let of = match of(words, of_user.as_ref())? {
         Of::Prefix(_) if requests.is_some() => return Err(Failure::bad_args("--requests is for --of-user")),
         Of::User(_) if keys.is_some() => return Err(Failure::bad_args("--keys is for a prefix")),
-        Of::Prefix(prefix) if prefix.len() > QUOTA_PREFIX_BYTES => return Err(too_long("prefix", prefix.len())),
-        Of::User(user) if user.len() > QUOTA_PREFIX_BYTES => return Err(too_long("user name", user.len())),
         Of::Prefix(prefix) => quota::Of::Prefix(PrefixQuota { prefix, keys, bytes }),
         Of::User(user) => quota::Of::User(UserQuota { user, requests, bytes }),
     };

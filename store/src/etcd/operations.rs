@@ -2,12 +2,13 @@
 
 use pintle_proto::store_v1::operations_server::Operations as OperationsService;
 use pintle_proto::store_v1::{
-    QuotaListRequest, QuotaListResponse, QuotaRemoveRequest, QuotaRemoveResponse, QuotaSetRequest, QuotaSetResponse,
-    TopRequest, TopResponse,
+    Quota, QuotaListRequest, QuotaListResponse, QuotaRemoveRequest, QuotaRemoveResponse, QuotaSetRequest,
+    QuotaSetResponse, TopRequest, TopResponse, quota,
 };
 use tonic::{Request, Response, Status};
 
 use super::{acting, leader, require_voter};
+use crate::limits::QUOTA_PREFIX_BYTES;
 use crate::store::Store;
 
 pub(super) struct Operations {
@@ -31,7 +32,9 @@ impl Operations {
 impl OperationsService for Operations {
     async fn quota_set(&self, request: Request<QuotaSetRequest>) -> Result<Response<QuotaSetResponse>, Status> {
         let (store, QuotaSetRequest { quota }) = self.admit(request)?;
-        let revision = store.set_quota(quota.unwrap_or_default()).await?;
+        let quota = quota.unwrap_or_default();
+        check_size(&quota)?;
+        let revision = store.set_quota(quota).await?;
         Ok(Response::new(QuotaSetResponse { revision }))
     }
 
@@ -54,4 +57,19 @@ impl OperationsService for Operations {
         let (store, request) = (acting(&self.store, &request), request.into_inner());
         Ok(Response::new(store.top(request).await?))
     }
+}
+
+/// Applying would refuse such a quota too, but without saying why.
+fn check_size(quota: &Quota) -> Result<(), Status> {
+    let (what, bytes) = match &quota.of {
+        Some(quota::Of::Prefix(quota)) => ("prefix", quota.prefix.len()),
+        Some(quota::Of::User(quota)) => ("user name", quota.user.len()),
+        None => return Ok(()),
+    };
+    if bytes <= QUOTA_PREFIX_BYTES {
+        return Ok(());
+    }
+    Err(Status::invalid_argument(format!(
+        "the {what} has {bytes} bytes, and a quota allows {QUOTA_PREFIX_BYTES}; use a shorter one"
+    )))
 }
