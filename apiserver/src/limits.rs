@@ -19,7 +19,7 @@ pub const BODY_COST: usize = 8 * 1024;
 /// A larger write takes that half, and further ones wait. Nodes and administrators each have another such budget.
 pub(crate) const DECODED_VALUES: usize = 260_000;
 /// A write with fewer values, in its body and its stored object together, does not wait. Such writes of tenants share
-/// a further budget of that size, beyond which they get 429.
+/// a further budget of that size, beyond which they get 429. A stored object below 2 KiB is not counted.
 pub(crate) const DECODED_CHARGED_FROM: usize = 1_024;
 /// How long the deletion of a collection waits for the turn of a large object. It holds a seat meanwhile.
 pub(crate) const DECODED_SEATED_WAIT: Duration = Duration::from_secs(2);
@@ -141,6 +141,8 @@ pub const LIST_PIECES_AHEAD: usize = 2;
 /// Long lists encoded concurrently in a format that cannot be streamed (protobuf, YAML, tables), and likewise chunks of
 /// streamed lists. The rest wait.
 pub const LONG_LISTS: usize = 2;
+/// An item of a list in YAML or indented JSON is written as compact JSON if it would be more than this many times larger.
+pub(crate) const LIST_ITEM_GROWTH: usize = 9;
 /// Minimum response size, in bytes, for streaming compression.
 pub const GZIP_IN_PIECES: usize = 2 * 1024 * 1024;
 

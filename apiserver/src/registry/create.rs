@@ -68,6 +68,7 @@ impl Registry {
         strategy::before_admission(kind, namespace, &mut object);
         let duplicates = drop_duplicate_owners(&mut object);
         let target = Target { kind, namespace, name: "", subresource: "" };
+        managed_fields::check_sent(target, &object, "")?;
         let managers = Writer::new(self, target, options).update(None, &mut object, managers).await;
         let name = Meta::of(&object).name().to_owned();
         let mut review = review(Operation::Create, kind, (namespace, &name, ""), options, object, None);

@@ -12,7 +12,7 @@ pub use pintle_api::apply::same;
 use pintle_api::apply::{self, KindVersions};
 use pintle_api::kinds::Kind;
 use pintle_api::meta::format_time;
-use pintle_api::status::Status;
+use pintle_api::status::{FieldError, Path, Status};
 use pintle_api::tree;
 use pintle_crd::Definition;
 use pintle_crd::ownership::Conversions;
@@ -21,6 +21,7 @@ use serde_json::Value;
 use super::finish::Encoded;
 use super::update::{Old, Target};
 use super::{Registry, WriteOptions, strategy};
+use crate::limits;
 use crate::storage::watch_cache::Object;
 
 /// The result of a change: the new object, and how to update its `managedFields`.
@@ -168,6 +169,26 @@ impl Writer {
             }
         }
     }
+}
+
+/// Refuses a manager's name that is too long, unless the `stored` text has it already. Validation never sees these
+/// entries, because [`Writer::update`] removes them.
+pub(super) fn check_sent(target: Target<'_>, object: &Value, stored: &str) -> Result<(), Status> {
+    // A write to a subresource ignores them.
+    if !target.subresource.is_empty() {
+        return Ok(());
+    }
+
+    for (index, entry) in tree::list(object, "/metadata/managedFields").iter().enumerate() {
+        let is_too_long = tree::text(entry, "/manager").len() > limits::FIELD_MANAGER_BYTES;
+        if is_too_long && !stored.contains(&entry["manager"].to_string()) {
+            let path = Path::new("metadata").child("managedFields").index(index).child("manager");
+            let error = FieldError::too_long(&path, limits::FIELD_MANAGER_BYTES);
+            let name = tree::text(object, "/metadata/name");
+            return Err(Status::invalid(target.kind.group(), target.kind.kind(), name, &[error]));
+        }
+    }
+    Ok(())
 }
 
 /// Encodes the object for the store. Drops `managedFields` if they make it too large, except for an apply.

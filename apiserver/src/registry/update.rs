@@ -227,6 +227,7 @@ impl Registry {
         defaults::apply(kind, &mut object);
         let duplicates = drop_duplicate_owners(&mut object);
         let old_managers = old.managers_text().into_owned();
+        managed_fields::check_sent(target, &object, &old_managers)?;
         let writer = Writer::new(self, target, options);
         let managers = writer.update(Some((&old_tree, &old_managers)), &mut object, managers).await;
         let location = (namespace, name, subresource);

@@ -314,6 +314,13 @@ def embedded_field_manager(trial: Trial, size: int) -> Response:
     return trial.create(collection, {"spec": {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}})
 
 
+@case("apiserver:FIELD_MANAGER_BYTES", "^422 .*manager: Too long")
+def sent_field_manager(trial: Trial, size: int) -> Response:
+    entry = {"manager": "x" * size, "operation": "Update", "apiVersion": "v1", "fieldsType": "FieldsV1", "fieldsV1": {"f:data": {"f:a": {}}}}
+    trial.create(f"{CORE}/configmaps", {"data": {"a": "b"}}).ok()
+    return trial.patch(f"{CORE}/configmaps", {"metadata": {"managedFields": [entry]}}, MERGE_PATCH)
+
+
 @case("api/src/validate/pod_status.rs:HEALTH_MESSAGE_BYTES_MAX", "^422 .*message: Too long")
 def device_health_message(trial: Trial, size: int) -> Response:
     resource = f"{DRIVER}/device"

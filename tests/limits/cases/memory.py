@@ -85,6 +85,24 @@ def collection_of_wide_objects(trial: Trial) -> None:
     assert not trial.server.request("GET", collection).json()["items"]
 
 
+@scenario
+def lists_of_wide_objects(trial: Trial) -> None:
+    """Decoded together, these objects would exceed the cap."""
+    collection = trial.custom()
+    names = [f"wide-{index}" for index in range(100)]
+    for name in names:
+        trial.server.request("POST", collection, {"metadata": {"name": name}, "spec": [0] * 60_000}).ok()
+
+    table = "application/json;as=Table;g=meta.k8s.io;v=v1"
+    for query, accept in [("includeObject=Object", table), ("pretty=true", "application/json"), ("", "application/yaml")]:
+        response = trial.server.request("GET", f"{collection}?{query}", accept=accept)
+        response.ok()
+        assert all(name.encode() in response.body for name in names), f"{accept} lacks an object"
+
+    for name in names:
+        trial.server.request("DELETE", f"{collection}/{name}").ok()
+
+
 def create_limited(trial: Trial, ranges: list[Object], containers: int) -> Response:
     namespace = f"/api/v1/namespaces/{trial.name}"
     trial.server.request("POST", "/api/v1/namespaces", {"metadata": {"name": trial.name}}).ok()

@@ -116,7 +116,7 @@ pub(crate) fn values_of_object(object: &Object) -> usize {
     if object.size() < limits::DECODED_CHARGED_FROM * VALUE_BYTES_MIN {
         return 0;
     }
-    Outline::of(&object.text(false)).values
+    Outline::of(&object.text(true)).values
 }
 
 #[cfg(test)]

@@ -113,6 +113,17 @@ mod tests {
     }
 
     #[test]
+    fn metadata_list_has_the_same_content_in_protobuf_and_json() {
+        let page = long_page();
+        let list = |media_type: &str| {
+            let accept = format!("{media_type};as=PartialObjectMetadataList;g=meta.k8s.io;v=v1");
+            form(&HeaderMap::from_iter([(ACCEPT, accept.parse().expect("text"))]), false).list(&page)
+        };
+        let json: Value = serde_json::from_slice(&list("application/json")).expect("JSON");
+        assert!(list("application/vnd.kubernetes.protobuf") == crate::endpoints::encode::protobuf_of(&json));
+    }
+
+    #[test]
     fn chunks_are_bounded_by_count_and_size() {
         assert_eq!(split([100; 130].into_iter()), (vec![0..64, 64..128, 128..130], 6400));
         assert_eq!(split([1, 1 << 20, 1 << 20, 1].into_iter()), (vec![0..2, 2..3, 3..4], (1 << 20) + 1));

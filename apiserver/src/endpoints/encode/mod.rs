@@ -3,12 +3,14 @@
 //! This module does no I/O. In the common case, a stored object as JSON, it copies shared bytes. Protobuf encodings are
 //! made once per object version and shared.
 
+mod text_list;
+
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use jiff::Timestamp;
-use pintle_api::kinds::Kind;
+use pintle_api::kinds::{self, Kind};
 use pintle_api::table::Include;
 use pintle_api::{codec, table};
 use serde_json::{Map, Value, json};
@@ -16,6 +18,7 @@ use serde_json::{Map, Value, json};
 use crate::protocol::negotiate::{Accepted, Format, View};
 use crate::registry::{Page, is_stored_form};
 use crate::storage::watch_cache::Object;
+use text_list::TextList;
 
 /// All parameters that determine how one response is encoded.
 #[derive(Clone, Debug)]
@@ -136,27 +139,40 @@ impl Form {
                 codec::list_protobuf(&self.kind, &list_meta(page), items.iter().map(|item| &**item))
             }
             (View::Full, _) => {
-                let items = page.objects.iter().map(|object| self.item(object)).collect();
-                self.text(&self.list_tree(&self.kind.api_version(), self.kind.list_kind(), page, items))
+                let empty = empty_list(&self.kind.api_version(), self.kind.list_kind(), page);
+                self.text_list(&empty, "items", page, |object| self.item(object))
             }
             (View::Partial, Format::Protobuf) => {
-                let items = page.objects.iter().map(|object| self.partial_tree(&self.shared(object))).collect();
-                protobuf_of(&self.list_tree("meta.k8s.io/v1", "PartialObjectMetadataList", page, items))
+                let kind = kinds::by_gvk("meta.k8s.io", "v1", "PartialObjectMetadata").expect("a built-in kind");
+                let encode = |object: &Arc<Object>| codec::encode_bare(kind, &self.partial_tree(&self.shared(object)));
+                let items: Vec<Vec<u8>> = page.objects.iter().map(encode).collect();
+                codec::list_protobuf(kind, &list_meta(page), items.iter().map(Vec::as_slice))
             }
             (View::Partial, _) => {
-                let items = page.objects.iter().map(|object| self.partial_tree(&self.shared(object))).collect();
                 let version = format!("meta.k8s.io/{}", self.accepted.meta_version);
-                self.text(&self.list_tree(&version, "PartialObjectMetadataList", page, items))
+                let empty = empty_list(&version, "PartialObjectMetadataList", page);
+                self.text_list(&empty, "items", page, |object| self.partial_tree(&self.shared(object)))
             }
             (View::Table, _) => {
-                let trees: Vec<Arc<Value>> = page.objects.iter().map(|object| self.shared(object)).collect();
-                self.text(&self.table(list_meta(page), trees.iter().map(|tree| &**tree), true))
+                let row = |object: &Object| self.table(Value::Null, [&*self.shared(object)], false)["rows"][0].take();
+                self.text_list(&self.table(list_meta(page), [], true), "rows", page, row)
             }
         }
     }
 
-    fn list_tree(&self, api_version: &str, kind: &str, page: &Page, items: Vec<Value>) -> Value {
-        json!({ "kind": kind, "apiVersion": api_version, "metadata": list_meta(page), "items": items })
+    /// Encodes `empty`, with an item for each object of the page in `field`.
+    fn text_list(&self, empty: &Value, field: &'static str, page: &Page, item: impl Fn(&Object) -> Value) -> Bytes {
+        if page.objects.is_empty() {
+            return self.text(empty);
+        }
+
+        let list = TextList::new(empty, field);
+        let items = page.objects.iter().map(|object| item(object));
+        match (self.accepted.format, self.accepted.pretty) {
+            (Format::Yaml, _) => list.yaml(items),
+            (_, true) => list.pretty_json(items),
+            (_, false) => list.json(items),
+        }
     }
 
     /// Returns true for compact JSON of objects or their metadata. Such a list can be streamed while it is encoded.
@@ -287,6 +303,10 @@ impl Form {
 fn line(mut text: Vec<u8>) -> Bytes {
     text.push(b'\n');
     text.into()
+}
+
+fn empty_list(api_version: &str, kind: &str, page: &Page) -> Value {
+    json!({ "kind": kind, "apiVersion": api_version, "metadata": list_meta(page), "items": [] })
 }
 
 fn list_meta(page: &Page) -> Value {
