@@ -3,7 +3,7 @@
 
 use std::convert::Infallible;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, Response};
@@ -12,6 +12,7 @@ use http_body::Frame;
 use tonic::Status;
 
 use super::chunks::{Chunks, head};
+use crate::limits;
 use crate::mvcc::pieces::Pieces;
 
 /// Largest message, as in etcd.
@@ -71,5 +72,41 @@ impl http_body::Body for Message {
 
     fn is_end_stream(&self) -> bool {
         matches!(self.next, Next::Over)
+    }
+}
+
+/// Splits large frames. A connection takes a whole frame at once, however little its client reads, so the body of a
+/// single frame would end, and release its memory reservation, while all of it is still unsent.
+pub(super) fn split_frames(body: Body) -> Body {
+    Body::new(SplitFrames { body, rest: Bytes::new() })
+}
+
+struct SplitFrames {
+    body: Body,
+    rest: Bytes,
+}
+
+impl http_body::Body for SplitFrames {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        if self.rest.is_empty() {
+            let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(cx)?) else { return Poll::Ready(None) };
+            match frame.data_ref() {
+                // The pieces of a range may be a little larger than their nominal size.
+                Some(data) if data.len() > 2 * limits::PIECE_BYTES => self.rest = data.clone(),
+                _ => return Poll::Ready(Some(Ok(frame))),
+            }
+        }
+
+        // A slice would keep the whole frame in memory.
+        let length = self.rest.len().min(limits::PIECE_BYTES);
+        let piece = Bytes::copy_from_slice(&self.rest.split_to(length));
+        Poll::Ready(Some(Ok(Frame::data(piece))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.rest.is_empty() && self.body.is_end_stream()
     }
 }
