@@ -177,14 +177,29 @@
   limits:
     observability/collector: SERIES
 
-- reason: These bound concurrent load, not one input. The same request succeeds later, and nothing is stored.
+# Limits on concurrent load without a test of their exact boundary.
+- reason: The budget depends on the machine's memory, and a user gets only a share of it.
   limits:
-    apiserver: RESPONSES_BYTES STREAMS SEATS WATCHER_SWEEP_BYTES PAST_WATCHES
-    store: WATCHERS WATCHERS_PER_STREAM RANGES_WAITING RESPONSES_BYTES RESPONSES_BYTES_PER_CONNECTION SNAPSHOTS CONNECTIONS STREAMS_PER_CONNECTION
-      UNREADABLE
+    apiserver: RESPONSES_BYTES
+- reason: The count includes the server's own writes. `unread_watchers_together_retain_bounded_number_of_versions` tests the resulting bound.
+  limits:
+    apiserver: WATCHER_SWEEP_BYTES
+- reason: The queue drains while a client fills it.
+  limits:
+    store: RANGES_WAITING
+- reason: These are too many streams for a quick test. `store_announces_its_streams` checks the setting, which the HTTP/2 library enforces.
+  limits:
+    store: STREAMS_PER_CONNECTION
+- reason: A client sees only a delay. `connection_is_throttled_while_it_sends_malformed_requests` tests N+1, but not N.
+  limits:
+    store: UNREADABLE
+- reason: Further work waits, and a client cannot tell that from slow work.
+  limits:
     observability/collector: QUERIES
-    node: STREAMS HEALTH_CONNECTIONS KUBELET_CONNECTIONS
-    node/dataplane: DNS_CONNECTIONS DNS_SHARE DNS_WAITING_IN_OUTAGE INGRESS_STREAMS PASSWORD_CHECKS
+    node/dataplane: PASSWORD_CHECKS
+- reason: The streams of simulated pods end at once, and the node proxy refuses loopback addresses.
+  limits:
+    node: STREAMS
 
 - reason: These shorten a message, a status, a log record or a page of results. They refuse no input.
   limits:

@@ -9,6 +9,7 @@ import signal
 import socket
 import ssl
 import subprocess
+import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -118,8 +119,8 @@ class Server:
         except OSError:
             return False
 
-    def connect(self) -> socket.socket:
-        connection = socket.create_connection(("127.0.0.1", self.port), REQUEST_SECONDS)
+    def connect(self, port: int = 0) -> socket.socket:
+        connection = socket.create_connection(("127.0.0.1", port or self.port), REQUEST_SECONDS)
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return self.tls.wrap_socket(connection, server_hostname="127.0.0.1") if self.tls else connection
 
@@ -145,7 +146,8 @@ class Server:
 
     def call_store(self, method: str, **fields: bytes) -> Any:
         """Reads or writes a key without the API server."""
-        connection = http.client.HTTPSConnection("127.0.0.1", self.store_port, timeout=REQUEST_SECONDS, context=self.tls)
+        connection = http.client.HTTPConnection("127.0.0.1", self.store_port)
+        connection.sock = self.connect(self.store_port)
         with closing(connection):
             connection.request("POST", f"/v3/kv/{method}", compact({name: base64.b64encode(data).decode() for name, data in fields.items()}))
             response = connection.getresponse()
@@ -158,6 +160,19 @@ class Server:
             response = http.client.HTTPResponse(connection)
             response.begin()
             return Response(response.status, response.read())
+
+
+@contextmanager
+def running(make: Callable[[Path], Server]) -> Iterator[Server]:
+    """A process for one case alone."""
+    with tempfile.TemporaryDirectory(prefix="limits-") as directory:
+        server = make(Path(directory))
+        try:
+            server.start()
+            yield server
+            server.check_health()
+        finally:
+            server.kill()
 
 
 def api_server(directory: Path) -> Server:
@@ -173,6 +188,8 @@ def api_server(directory: Path) -> Server:
     path.write_text(yaml.safe_dump(config))
 
     kubeconfig = yaml.safe_load((directory / "admin.kubeconfig").read_text())
+    kubeconfig["clusters"][0]["cluster"]["server"] = f"https://127.0.0.1:{ports['6443']}"
+    (directory / "admin.kubeconfig").write_text(yaml.safe_dump(kubeconfig))
     user = kubeconfig["users"][0]["user"]
     identity = directory / "admin.pem"
     identity.write_bytes(base64.b64decode(user["client-certificate-data"]) + base64.b64decode(user["client-key-data"]))

@@ -1,10 +1,13 @@
 """The table of cases, and the context in which one of them tries one size."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import wraps
+from itertools import islice
 from typing import Any
 
+from inventory import value as limit_value
 from servers import JSON, Response, Server, until
 
 MERGE_PATCH = "application/merge-patch+json"
@@ -77,7 +80,8 @@ class Case:
 
     @property
     def group(self) -> str:
-        return self.attempt.__module__.removeprefix("cases.")
+        """`cases/store_load.py` belongs to the group `store`."""
+        return self.attempt.__module__.removeprefix("cases.").partition("_")[0]
 
     @property
     def name(self) -> str:
@@ -96,6 +100,30 @@ def case(limits: str, refusal: str | None, search: range | None = None) -> Calla
     def register(attempt: Attempt) -> Attempt:
         CASES.append(Case(attempt, limits.split(), refusal, search))
         return attempt
+    return register
+
+
+# Adds to a load step by step, and yields each step's refusal, or "". The stack keeps the load until the case ends.
+Load = Callable[[Trial, ExitStack], Iterator[str]]
+
+
+def capacity(limit: str, refusal: str, steps: Callable[[int], int] = int) -> Callable[[Load], None]:
+    """Registers a case for a limit on concurrent load. `steps` computes from the constant how many steps must succeed.
+
+    The load is built only once, because a client cannot tell when the server has released an earlier one.
+    """
+    def register(load: Load) -> None:
+        outcomes: list[str] = []
+
+        @wraps(load)
+        def attempt(trial: Trial, size: int) -> str:
+            constant = limit_value(limit)
+            if not outcomes:
+                with ExitStack() as stack:
+                    outcomes.extend(islice(load(trial, stack), steps(constant) + 1))
+            taken = outcomes[:steps(constant) + size - constant]
+            return next((f"step {step}: {outcome}" for step, outcome in enumerate(taken, 1) if outcome), "")
+        CASES.append(Case(attempt, [limit], refusal, None))
     return register
 
 

@@ -1,0 +1,154 @@
+"""HTTP/2 and concurrent load on the API server, and on an agent with the simulated runtime."""
+
+import math
+import socket
+import ssl
+import subprocess
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+from common import PINTLE
+from http2 import END_STREAM, REFUSED_STREAM, Connection, request_headers
+from inventory import value
+from servers import JSON, REQUEST_SECONDS, Server, api_server, compact, free_ports, running, until
+from trials import CORE, MERGE_PATCH, Trial, capacity, case
+
+FLOW_CONTROL = "/apis/flowcontrol.apiserver.k8s.io/v1"
+# The tested priority level gets one in this many of all shares.
+LEVEL_PART = 6
+VERSION_BYTES = 300_000
+WEBHOOK_FAILED = b"failed calling webhook"
+
+
+@case("apiserver:HEADER_BYTES", "status 431")
+def http2_header_bytes(trial: Trial, size: int) -> str:
+    """Each header counts 32 bytes more than its text. The HTTP/2 library allows one byte less than the limit."""
+    headers = {**request_headers("GET", "/version"), "padding": ""}
+    headers["padding"] = "x" * (size - 1 - sum(len(name) + len(text) + 32 for name, text in headers.items()))
+    with trial.server.connect() as transport:
+        connection = Connection(transport)
+        stream = connection.open(headers)
+        connection.receive_until(lambda: b"gitVersion" in stream.body or stream.end)
+        return stream.end
+
+
+@capacity("apiserver:STREAMS", REFUSED_STREAM)
+def http2_streams(trial: Trial, stack: ExitStack) -> Iterator[str]:
+    connection = Connection(stack.enter_context(trial.server.connect()))
+    while True:
+        yield first_event(connection, "/api/v1/namespaces?watch=true&fieldSelector=metadata.name=default", "ADDED")
+
+
+def first_event(connection: Connection, path: str, expected: str) -> str:
+    """Opens a watch, and leaves it open."""
+    stream = connection.open(request_headers("GET", path))
+    start = f'{{"type":"{expected}"'.encode()
+    return connection.refusal(stream, len(start)) or ("" if stream.body.startswith(start) else stream.body.decode())
+
+
+@capacity("apiserver:PAST_WATCHES", "too old resource version")
+def past_watches(_trial: Trial, stack: ExitStack) -> Iterator[str]:
+    server = stack.enter_context(running(api_server))
+    maps = f"{CORE}/configmaps"
+    created = server.request("POST", maps, {"metadata": {"name": "a"}}).json()
+    # The part of the history that has left the watch cache must not fit into the server's buffers.
+    for index in range(2 * value("apiserver:RING_BYTES") // VERSION_BYTES):
+        server.request("PATCH", f"{maps}/a", {"data": {"a": str(index).ljust(VERSION_BYTES)}}, MERGE_PATCH).ok()
+
+    path = f"{maps}?watch=true&fieldSelector=metadata.name=a&resourceVersion={created['metadata']['resourceVersion']}"
+    while True:
+        yield first_event(Connection(stack.enter_context(server.connect()), window=1000), path, "MODIFIED")
+
+
+def level_seats(total: int) -> int:
+    return math.ceil(total / LEVEL_PART)
+
+
+@capacity("apiserver:SEATS", "TooManyRequests", steps=level_seats)
+def seats_of_a_level(_trial: Trial, stack: ExitStack) -> Iterator[str]:
+    """A request holds its seat while the server waits for a webhook."""
+    server = stack.enter_context(running(api_server))
+    levels = f"{FLOW_CONTROL}/prioritylevelconfigurations"
+    others = sum(level["spec"].get("limited", {}).get("nominalConcurrencyShares", 0) for level in server.request("GET", levels).json()["items"])
+    shares, rest = divmod(others, LEVEL_PART - 1)
+    assert shares and not rest, f"the default levels have {others} shares: choose another LEVEL_PART"
+
+    limited = {"nominalConcurrencyShares": shares, "lendablePercent": 0, "borrowingLimitPercent": 0, "limitResponse": {"type": "Reject"}}
+    level = server.request("POST", levels, {"metadata": {"name": "a"}, "spec": {"type": "Limited", "limited": limited}}).json()
+    everything = {"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"], "namespaces": ["*"]}
+    rule = {"subjects": [{"kind": "User", "user": {"name": "a"}}], "resourceRules": [everything]}
+    schema = {"priorityLevelConfiguration": {"name": "a"}, "matchingPrecedence": 2, "rules": [rule]}
+    server.request("POST", f"{FLOW_CONTROL}/flowschemas", {"metadata": {"name": "a"}, "spec": schema}).ok()
+
+    binding = {"metadata": {"name": "a"}, "subjects": [{"kind": "User", "name": "a"}], "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"}}
+    server.request("POST", "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", binding).ok()
+    webhook = stack.enter_context(socket.socket())
+    webhook.bind(("127.0.0.1", 0))
+    register_webhook(server, webhook.getsockname()[1])
+
+    path = f"{CORE}/resourcequotas?dryRun=All"
+    body = compact({"metadata": {"name": "a"}})
+
+    def is_configured() -> bool:
+        with server.stream("POST", path, body, user="a") as response:
+            return response.getheader("X-Kubernetes-PF-PriorityLevel-UID") == level["metadata"]["uid"] and WEBHOOK_FAILED in response.read()
+
+    until("the FlowSchema and the webhook apply", is_configured)
+    webhook.listen()
+    connection = Connection(stack.enter_context(server.connect()))
+    headers = {**request_headers("POST", path), "content-type": JSON, "impersonate-user": "a"}
+    for _ in range(level_seats(value("apiserver:SEATS")) + 1):
+        connection.send(connection.open(headers, has_body=True), body, END_STREAM)
+
+    streams = connection.streams.values()
+    connection.receive_until(lambda: any(stream.body for stream in streams))
+    webhook.close()
+    connection.receive_until(lambda: all(stream.body.rstrip().endswith(b"}") for stream in streams))
+    # The requests are seated in any order.
+    yield from sorted("" if WEBHOOK_FAILED in stream.body else stream.body.decode() for stream in streams)
+
+
+def register_webhook(server: Server, port: int) -> None:
+    webhook = {
+        "name": "a.example.com",
+        "clientConfig": {"url": f"https://127.0.0.1:{port}"},
+        "rules": [{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["resourcequotas"]}],
+        "admissionReviewVersions": ["v1"],
+        "sideEffects": "None",
+        "timeoutSeconds": 30,
+    }
+    server.request("POST", "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations", {"metadata": {"name": "a"}, "webhooks": [webhook]}).ok()
+
+
+class Agent(Server):
+    """The node `n`. Its `port` is the kubelet port."""
+
+    def __init__(self, directory: Path, server: Server) -> None:
+        port, = free_ports(1)
+        command = [PINTLE, "token", "create", "--kubeconfig", str(server.directory / "admin.kubeconfig")]
+        (directory / "token").write_bytes(subprocess.run(command, check=True, capture_output=True, timeout=REQUEST_SECONDS).stdout)
+        (directory / "agent.yaml").write_bytes(compact({"kubelet-port": port}))
+        flags = f"--config agent.yaml --name n --runtime simulated --node-ip 127.0.0.1 --server 127.0.0.1:{server.port} --token-file token"
+
+        # The kubelet port has a self-signed certificate.
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        tls.check_hostname = False
+        tls.verify_mode = ssl.CERT_NONE
+        super().__init__(directory, ["agent", *flags.split(), "--data-dir", str(directory / "data")], port, 0, tls)
+
+    def is_ready(self) -> bool:
+        self.check_health()
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", self.port)) == 0
+
+
+@capacity("node:KUBELET_CONNECTIONS", "closed")
+def kubelet_connections(trial: Trial, stack: ExitStack) -> Iterator[str]:
+    agent = stack.enter_context(running(lambda directory: Agent(directory, trial.server)))
+    while True:
+        try:
+            stack.enter_context(agent.connect())
+            yield ""
+        except (ConnectionError, ssl.SSLEOFError):
+            yield "closed"
