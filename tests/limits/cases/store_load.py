@@ -151,3 +151,15 @@ def unread_bytes(_trial: Trial, size: int) -> str:
         assert unread == size
         are_open = all(connection.is_open() for connection in connections)
     return "" if are_open else "a stalled client was disconnected"
+
+
+@scenario
+def unread_transactions_are_bounded(_trial: Trial) -> None:
+    read = proto_field(2, proto_field(1, proto_field(1, b"a")))
+    with running(store_member) as server, ExitStack() as stack:
+        put(server, b"a", VALUE_BYTES)
+        connection = stalled_client(server, stack)
+        # With their overhead, the last of these responses exceeds the limit.
+        responses = value("store:RESPONSES_BYTES_PER_CONNECTION") // RESPONSE_BYTES
+        outcomes = [connection.refusal(call(connection, "KV/Txn", read * (RESPONSE_BYTES // VALUE_BYTES))) for _ in range(responses)]
+        assert outcomes == [""] * (responses - 1) + ["RESOURCE_EXHAUSTED"], outcomes
