@@ -1,6 +1,7 @@
 //! The types and traits that all layers share. This module imports nothing from the crate.
 
 mod attributes;
+pub(crate) mod identities;
 mod namespace;
 pub(crate) mod reinvocation;
 mod traits;

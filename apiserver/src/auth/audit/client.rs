@@ -10,7 +10,7 @@ use pintle_base::rng;
 
 use super::default_policy::Origin;
 use super::event::Event;
-use crate::auth::authn::{proxied, x509};
+use crate::types::identities::FromServer;
 use crate::types::{PeerAddr, PeerCerts};
 
 /// The header with a request's audit ID, chosen by the client or else by the server.
@@ -47,7 +47,7 @@ impl ClientInfo {
             real_ip: header(REAL_IP),
             peer: extensions.get::<PeerAddr>().map(|peer| peer.0.ip().to_canonical()),
             has_certificate: extensions.get::<PeerCerts>().is_some(),
-            is_forwarded: headers.contains_key(proxied::USER) && x509::is_of_server(extensions),
+            is_forwarded: extensions.get::<FromServer>().is_some(),
         }
     }
 

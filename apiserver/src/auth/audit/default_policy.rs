@@ -2,7 +2,7 @@
 //!
 //! It is code rather than a Policy, because that format can select neither by the response nor by the connection.
 
-use crate::auth::authz::node::{NODES_GROUP, node_name};
+use crate::types::identities::{NODES_GROUP, node_name};
 use crate::types::{AUTHENTICATED, MASTERS, RequestInfo, SERVERS, UserInfo};
 
 const HEALTH_PATHS: [&str; 3] = ["healthz", "livez", "readyz"];

@@ -38,10 +38,9 @@ use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::{TaskTracker, TaskTrackerToken};
 
-use crate::auth::authn::proxied;
 use crate::config_file::{FileError, Text};
 use crate::protocol::response_body;
-use crate::types::{Body, Request, RequestInfo, Response, UserInfo};
+use crate::types::{Body, Request, RequestInfo, Response, UserInfo, identities};
 use crate::webhook::{Client, Target};
 use backend::Backend;
 use client::{AUDIT_ID, ClientInfo};
@@ -208,7 +207,7 @@ impl Audit {
 }
 
 fn claims_impersonation(headers: &HeaderMap) -> bool {
-    headers.contains_key(IMPERSONATE_USER) || headers.contains_key(proxied::IMPERSONATOR)
+    headers.contains_key(IMPERSONATE_USER) || headers.contains_key(identities::IMPERSONATOR)
 }
 
 /// Returns the token that stops the backends. They must outlast the requests that a stopping server still completes.

@@ -10,6 +10,7 @@ use http::header::{HeaderMap, HeaderName, HeaderValue};
 use pintle_api::status::Status;
 
 use crate::types::UserInfo;
+use crate::types::identities::IMPERSONATOR;
 
 /// The prefix of the common name in a server's certificate.
 pub(crate) const SERVER_NAME: &str = "system:pintle:server:";
@@ -17,8 +18,6 @@ pub(crate) const USER: &str = "x-remote-user";
 const UID: &str = "x-remote-uid";
 const GROUP: &str = "x-remote-group";
 const EXTRA_PREFIX: &str = "x-remote-extra-";
-/// Who impersonates the user: a JSON array of name, UID, groups and extras. It is audited, and grants nothing.
-pub(crate) const IMPERSONATOR: HeaderName = HeaderName::from_static("x-remote-impersonator");
 
 /// Returns the user that a server acts for. The user header is required: servers may do everything, and a request that
 /// lost its user must not inherit that.

@@ -25,10 +25,9 @@ use crate::storage::lister::{
     CLAIMS, GroupResource, INGRESS_CLASSES, INGRESSES, Lister, NODES, PODS, SECRETS, SERVICES, VOLUMES, items, name_of,
     text,
 };
-use crate::types::{NODE_SERVICE_PREFIX, UserInfo};
+use crate::types::NODE_SERVICE_PREFIX;
+pub(crate) use crate::types::identities::{NODE_USER_PREFIX, NODES_GROUP, node_name};
 
-pub(crate) const NODES_GROUP: &str = "system:nodes";
-pub(crate) const NODE_USER_PREFIX: &str = "system:node:";
 pub(crate) const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// Has a second Lease for each node, with its fencing record (ADR 71).
 pub(crate) const FENCING_NAMESPACE: &str = "pintle-fencing";
@@ -121,12 +120,6 @@ const TABLE: &[(&str, &str, &[&str], Scope)] = &[
     ("storage.k8s.io", "csinodes", &["get", "create", "update", "patch", "delete"], Scope::OwnName),
     ("storage.k8s.io", "volumeattachments", &["get"], Scope::Attachment),
 ];
-
-/// The node's name if this user is a node agent.
-pub(crate) fn node_name(user: &UserInfo) -> Option<&str> {
-    let name = user.name.strip_prefix(NODE_USER_PREFIX).filter(|name| !name.is_empty())?;
-    user.in_group(NODES_GROUP).then_some(name)
-}
 
 /// True if the table allows `action` to the agent of `node`.
 pub(crate) fn allows(lister: &dyn Lister, node: &str, action: &Action<'_>) -> bool {
@@ -279,6 +272,7 @@ fn refers(pod: &Value, reference: Reference, name: &str) -> bool {
 mod tests {
     use super::*;
     use crate::storage::lister::tests::FakeLister;
+    use crate::types::UserInfo;
     use serde_json::json;
 
     fn cluster() -> FakeLister {

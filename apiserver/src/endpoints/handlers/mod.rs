@@ -30,8 +30,8 @@ use pintle_base::clock;
 use tokio_util::sync::CancellationToken;
 
 use crate::aggregation::registrations::Route;
-use crate::auth::authn::legacy_token;
-use crate::auth::authn::x509::Expiring;
+use crate::auth::authn::x509::{self, Expiring};
+use crate::auth::authn::{legacy_token, proxied};
 use crate::auth::{audit, authz};
 use crate::context::Ctx;
 use crate::endpoints::call::Call;
@@ -43,6 +43,7 @@ use crate::endpoints::{discovery, health, resource_metrics};
 use crate::protocol::request::{self, Query};
 use crate::protocol::{negotiate, response_body};
 use crate::subresources::connect::forward;
+use crate::types::identities::FromServer;
 use crate::types::{AUTHENTICATED, Body, PeerCerts, Request, RequestInfo, Response, UserInfo};
 use crate::{aggregation, limits, registry};
 
@@ -84,7 +85,11 @@ impl Handler {
         Box::pin(self.throttle.nodes.serve(node, admitted, ready, Arc::clone(&self).handle(request))).await
     }
 
-    async fn handle_request(self: Arc<Self>, request: Request) -> Response {
+    async fn handle_request(self: Arc<Self>, mut request: Request) -> Response {
+        if request.headers().contains_key(proxied::USER) && x509::is_of_server(request.extensions()) {
+            request.extensions_mut().insert(FromServer);
+        }
+
         let headers = request.headers().clone();
         let started = clock::now();
         let query = Query::parse(request.uri().query());
