@@ -180,6 +180,6 @@ mod tests {
             lists.iter().filter(|list| list.strong_count() > 0).count()
         };
         assert_eq!(kept("^gpu[.]example"), 20);
-        assert!(kept(r"\pL{10}") <= 4);
+        assert!(kept(r"\pL{100}") <= 4);
     }
 }

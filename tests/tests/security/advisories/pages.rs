@@ -16,6 +16,12 @@ fn every_test_named_in_the_security_pages_exists() {
         defined.extend(test_functions(&source, has_cases).into_iter().map(str::to_owned));
     }
 
+    for file in files_below(&root().join("tests/limits/cases"), "py") {
+        let source = fs::read_to_string(&file).expect("read a source file");
+        let scenarios = source.split("@scenario\ndef ").skip(1);
+        defined.extend(scenarios.filter_map(|rest| rest.split('(').next()).map(str::to_owned));
+    }
+
     let mut named = Vec::new();
     for page in files_below(&root().join("docs/security"), "md") {
         let text = fs::read_to_string(&page).expect("read a page");
