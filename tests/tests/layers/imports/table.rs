@@ -132,9 +132,9 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
          coordinator record
          upgrade::rollout::limits upgrade::rollout::wire upgrade::rollout::machine upgrade::rollout::plan
          upgrade::rollout upgrade::plan upgrade
+         revocation
          rotation::plan rotation::backup_secret rotation::keys rotation::old_keys rotation::follower rotation::nodes
          rotation::objects rotation::requests rotation
-         revocation
          membership::plan membership::changes membership::discovery membership::removal membership
          restore::plan restore::snapshot restore::replica restore::rotation restore::revocations restore::replay
          restore::lookup restore::newest_keys restore::recover restore::branch restore::takeover::plan restore::takeover
