@@ -219,7 +219,12 @@ fn stop_after(requests: TaskTracker, group: &Group) -> CancellationToken {
     group.spawn("audit-drain", async move {
         stopping.cancelled().await;
         requests.close();
-        let _ = clock::timeout(crate::limits::DRAIN.saturating_sub(backend::LINGER), requests.wait()).await;
+        if clock::timeout(crate::limits::DRAIN.saturating_sub(backend::LINGER), requests.wait()).await.is_err() {
+            tracing::warn!(
+                requests = requests.len(),
+                "stopping with open requests, whose last audit event may be lost"
+            );
+        }
         drop(guard);
     });
     stop

@@ -28,9 +28,9 @@ use crate::types::Authorize;
 pub use crate::types::SERVERS;
 use crate::types::{Decision, MASTERS, RequestInfo, UserInfo, Verdict};
 use crate::{isolation, limits};
+use chain::{AccessRequest, Link};
 #[doc(hidden)]
 pub use chain::{AuthorizationOptions, Authorizers};
-use chain::{Link, Question};
 use rbac::Index;
 use rules::{Action, Rule};
 
@@ -76,7 +76,9 @@ impl Authorizer {
                 Link::Node => self.by_node(user, action),
                 Link::Rbac => self.by_rbac(user, action),
                 // Boxed, so that requests without a webhook do not carry the state of its call.
-                Link::Webhook(webhook) => Box::pin(webhook.decide(Question { user, action, label_selector })).await,
+                Link::Webhook(webhook) => {
+                    Box::pin(webhook.decide(AccessRequest { user, action, label_selector })).await
+                }
             };
             if next.allowed || next.denied {
                 return next;
@@ -101,7 +103,7 @@ impl Authorizer {
             let next = match link {
                 Link::Node => self.by_node(user, action),
                 Link::Rbac => self.by_rbac(user, action),
-                Link::Webhook(webhook) => webhook.decide_blocking(Question { user, action, label_selector }),
+                Link::Webhook(webhook) => webhook.decide_blocking(AccessRequest { user, action, label_selector }),
             };
             if next.allowed || next.denied {
                 return next;

@@ -18,7 +18,7 @@ use pintle_base::task::Group;
 
 use crate::config_file::{Reloader, Text};
 pub use config::AuthorizationOptions;
-pub(super) use review::Question;
+pub(super) use review::AccessRequest;
 
 pub(super) enum Link {
     Node,

@@ -26,13 +26,13 @@ impl Version {
 
 /// The attributes of one authorization check.
 #[derive(Clone, Copy)]
-pub(crate) struct Question<'a> {
+pub(crate) struct AccessRequest<'a> {
     pub user: &'a UserInfo,
     pub action: &'a Action<'a>,
     pub label_selector: &'a str,
 }
 
-impl Question<'_> {
+impl AccessRequest<'_> {
     /// The review's `spec` as match conditions see it, with its empty fields.
     pub(super) fn spec(&self) -> Value {
         let Self { user, action, label_selector } = self;

@@ -224,7 +224,7 @@ async fn unsupported_settings_are_refused() {
 fn review_has_the_wire_format_of_its_version() {
     let user = UserInfo { groups: vec!["dev".into()], ..user("ann") };
     let action = Action { verb: "list", version: "v1", field_selector: r"spec.nodeName!=a\,b", ..get("") };
-    let spec = Question { user: &user, action: &action, label_selector: "app=web,size>1" }.spec();
+    let spec = AccessRequest { user: &user, action: &action, label_selector: "app=web,size>1" }.spec();
     let attributes = json!({
         "verb": "list", "version": "v1", "resource": "pods",
         "fieldSelector": {"requirements": [{"key": "spec.nodeName", "operator": "NotIn", "values": ["a,b"]}]},

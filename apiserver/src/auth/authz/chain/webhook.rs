@@ -14,7 +14,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::conditions::Conditions;
 use super::limits;
-use super::review::{self, Question, Version};
+use super::review::{self, AccessRequest, Version};
 use crate::fair_queue::FairQueue;
 use crate::lru::Lru;
 use crate::types::Verdict;
@@ -62,8 +62,8 @@ impl Webhook {
         }
     }
 
-    pub async fn decide(&self, question: Question<'_>) -> Verdict {
-        let spec = question.spec();
+    pub async fn decide(&self, request: AccessRequest<'_>) -> Verdict {
+        let spec = request.spec();
         match self.without_call(&spec) {
             Some(verdict) => verdict,
             None => self.call(spec).await,
@@ -71,8 +71,8 @@ impl Webhook {
     }
 
     /// As [`Self::decide`], for synchronous callers. During a call, another thread takes over this worker's tasks.
-    pub fn decide_blocking(&self, question: Question<'_>) -> Verdict {
-        let spec = question.spec();
+    pub fn decide_blocking(&self, request: AccessRequest<'_>) -> Verdict {
+        let spec = request.spec();
         if let Some(verdict) = self.without_call(&spec) {
             return verdict;
         }
@@ -83,7 +83,7 @@ impl Webhook {
         let runtime =
             Handle::try_current().ok().filter(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
         // Unconstrained, so that only a full queue makes it pending.
-        let turn = tokio::task::unconstrained(WAITING_THREADS.turn(question.user)).now_or_never();
+        let turn = tokio::task::unconstrained(WAITING_THREADS.turn(request.user)).now_or_never();
         let (Some(runtime), Some(_turn)) = (runtime, turn) else {
             // Users can cause this, so it must not skip a webhook whose failure policy is NoOpinion.
             return Verdict { denied: true, ..self.failure("no thread is free to wait for it; try again") };
