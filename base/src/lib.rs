@@ -20,6 +20,8 @@ pub mod fair;
 pub mod files;
 pub mod go_duration;
 pub mod liveness;
+#[doc(hidden)]
+pub mod memory;
 pub mod planted;
 pub mod ports;
 pub mod priority;

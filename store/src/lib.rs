@@ -15,6 +15,7 @@ mod background;
 pub mod bolt;
 mod budget;
 mod cache;
+mod call_memory;
 mod calls;
 mod census;
 mod check;

@@ -235,7 +235,7 @@ pub const RESPONSES_BYTES_PER_CONNECTION: usize = 64 << 20;
 pub(crate) const WRITE_RESPONSES_BYTES: usize = 256 << 20;
 /// The same for one connection, whose further writes are rejected.
 pub(crate) const WRITE_RESPONSES_BYTES_PER_CONNECTION: usize = 128 << 20;
-/// Smaller responses are not counted, and never dropped. Only the number of streams bounds them.
+/// Smaller responses never wait, and are never dropped. They count towards the memory of open calls.
 pub const SMALL_RESPONSE_BYTES: usize = 64 << 10;
 /// Time for a client to read a response, and additional time per MiB: 64 KiB a second.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -297,6 +297,15 @@ pub const CONNECTIONS: usize = 10_000;
 /// Streams of one HTTP/2 connection. jetcd opens one for each watch, and hangs silently at this limit, so it lies above
 /// [`WATCHERS`], which gives an error.
 pub const STREAMS_PER_CONNECTION: u32 = 262_144;
+/// Memory of open calls, with their requests and unread responses. Above it the connection that holds the most is closed.
+pub(crate) const CALL_MEMORY_BYTES: usize = 512 << 20;
+/// The memory of the process divided by this is the limit instead, if that is more.
+pub(crate) const CALL_MEMORY_SHARE: usize = 4;
+/// Percentage of that limit from which one connection's further calls get "too many requests".
+pub(crate) const CALL_MEMORY_PERCENT_OF_CONNECTION: usize = 75;
+/// Bytes that each call, and each of its headers, counts besides its text: the size of their structures in memory.
+pub(crate) const CALL_COST: usize = 6 << 10;
+pub(crate) const HEADER_COST: usize = 100;
 /// Timeout of a TLS handshake.
 pub const HANDSHAKE: Duration = Duration::from_secs(10);
 /// Time, and number of KiB, for which a connection stays open after a failed handshake, so that the client can read the

@@ -169,6 +169,12 @@
 - test: store/src/etcd/responses.rs large_write_responses_are_dropped_exactly_from_the_limit_until_stalled_clients_are_closed
   limits:
     store: WRITE_RESPONSES_BYTES
+- test: store/src/call_memory.rs calls_of_a_connection_stop_exactly_at_its_share
+  limits:
+    store: CALL_MEMORY_PERCENT_OF_CONNECTION
+- test: store/src/call_memory.rs only_the_largest_connection_is_closed_exactly_above_the_limit
+  limits:
+    store: CALL_MEMORY_BYTES CALL_MEMORY_SHARE
 - test: apiserver/src/registry/history/content.rs queued_states_stop_exactly_at_their_limit
   limits:
     apiserver: HISTORY_QUEUE_BYTES
@@ -233,8 +239,12 @@
     observability/collector: LABEL_OVERHEAD
     controllers: GATEWAY_COMPRESSION_RATIO
     node/dataplane: INGRESS_SECRET_SHARE
-    store: RANGE_KEY_COST
+    store: RANGE_KEY_COST CALL_COST HEADER_COST
     scheduler/src/plugins/devices: STEP_NANOS NODE_STEPS_MIN EVALUATION_STEPS ATTRIBUTE_STEPS COST_STEPS COMPILE_STEPS
+
+- reason: On a machine with the memory of the cap, the budget of open calls is reached first.
+  limits:
+    store: STREAMS_PER_CONNECTION
 
 - reason: No input reaches this depth, because a filter or union ends at its first closing bracket.
   limits:

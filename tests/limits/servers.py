@@ -83,10 +83,12 @@ class Server:
         self.tls = tls
         self.log = directory / "server.log"
         self.peak = 0
+        # The command through which the server is started.
+        self.wrapper: list[str] = []
 
     def start(self) -> None:
         with self.log.open("ab") as log:
-            self.process = subprocess.Popen([PINTLE, *self.arguments], cwd=self.directory, stdout=log, stderr=log, start_new_session=True)
+            self.process = subprocess.Popen([*self.wrapper, PINTLE, *self.arguments], cwd=self.directory, stdout=log, stderr=log, start_new_session=True)
         threading.Thread(target=self.enforce_memory_cap, args=[self.process], daemon=True).start()
         until("the server is ready", self.is_ready)
 
@@ -210,3 +212,11 @@ def store_member(directory: Path) -> Server:
         f"--listen-peer-urls {peer} --initial-advertise-peer-urls {peer} --initial-cluster a={peer}"
     )
     return Server(directory, ["store", "serve", *flags.split()], port, port, None)
+
+
+def small_store_member(directory: Path) -> Server:
+    """A store that sizes its budgets for a machine with only as much memory as the cap."""
+    (directory / "meminfo").write_text(f"MemTotal: {MEMORY_CAP >> 10} kB\n")
+    server = store_member(directory)
+    server.wrapper = ["unshare", "--map-root-user", "--mount", "sh", "-c", 'mount --bind meminfo /proc/meminfo && exec "$@"', "sh"]
+    return server

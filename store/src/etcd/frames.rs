@@ -26,6 +26,9 @@ pub(super) struct Tally {
     /// Bytes of the next message's prefix received so far.
     head: [u8; HEAD],
     have: usize,
+    /// Length of the current message.
+    length: usize,
+    longest: usize,
 }
 
 impl Tally {
@@ -35,6 +38,7 @@ impl Tally {
         while !bytes.is_empty() {
             let of_message = self.left.min(bytes.len());
             self.left -= of_message;
+            self.longest = self.longest.max(self.length - self.left);
             bytes = &bytes[of_message..];
             let of_head = (HEAD - self.have).min(bytes.len());
             self.head[self.have..self.have + of_head].copy_from_slice(&bytes[..of_head]);
@@ -42,12 +46,18 @@ impl Tally {
             bytes = &bytes[of_head..];
             if self.have == HEAD {
                 let [_, a, b, c, d] = self.head;
-                self.left = u32::from_be_bytes([a, b, c, d]) as usize;
+                self.length = u32::from_be_bytes([a, b, c, d]) as usize;
+                self.left = self.length;
                 self.have = 0;
                 messages += 1;
             }
         }
         messages
+    }
+
+    /// The most bytes that any message has had so far.
+    pub fn longest(&self) -> usize {
+        self.longest
     }
 }
 
@@ -99,6 +109,7 @@ mod tests {
             let mut tally = Tally::default();
             let counted: u64 = messages.chunks(cut).map(|bytes| tally.count(bytes)).sum();
             assert_eq!(counted, 4, "in pieces of {cut}");
+            assert_eq!(tally.longest(), 0x104);
         }
     }
 }

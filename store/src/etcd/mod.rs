@@ -22,6 +22,7 @@ mod leader;
 mod lease;
 mod lock;
 mod maintenance;
+mod open_calls;
 mod opening;
 mod operations;
 mod oversized;

@@ -4,6 +4,7 @@
 //! Always holds: over TLS, only clients whose certificates [`Tls::admit`] accepts are served. An authority also signs
 //! for others who may not read the store, such as the nodes of a cluster.
 
+use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,17 +13,17 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
-use axum::http::header::CONTENT_TYPE;
 use axum::http::{Extensions, HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use hyper::body::Incoming;
+use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use hyper_util::service::TowerToHyperService;
 use pintle_base::closable::Closable;
 use pintle_base::current::Current;
-use pintle_base::{clock, task};
+use pintle_base::{clock, memory, task};
 use pintle_raft::LogThrottle;
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -31,16 +32,17 @@ use tokio::sync::{Semaphore, watch};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
-use tower::ServiceExt;
 
 use super::browser::OverTls;
 use super::front::Front;
 use super::gateway::Unreadable;
 use super::interceptor::CommonName;
+use super::open_calls;
 use super::opening::{Opening, Pace};
 use super::responses::Client;
 use super::streams::{Served, Streams};
 use crate::auth::Peer;
+use crate::call_memory::CallMemory;
 use crate::limits;
 
 /// Why the listener stopped.
@@ -75,6 +77,9 @@ pub type Admit = Arc<dyn Fn(&[CertificateDer<'_>]) -> Admission + Send + Sync>;
 
 /// Numbers the connections of all ports of the process. 0 means none.
 static CONNECTIONS: AtomicU64 = AtomicU64::new(1);
+
+/// One budget for all ports, since they share the memory of the process.
+static CALL_MEMORY: LazyLock<Arc<CallMemory>> = LazyLock::new(|| CallMemory::new(memory::limit().unwrap_or_default()));
 
 /// Serves `front` on `listener` until `stop`, in plain text without `tls`. Open requests get a moment to end.
 pub async fn serve(
@@ -287,8 +292,7 @@ async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
 /// Rejects every request with etcd's "permission denied", for gRPC or HTTP.
 fn refusing() -> Router {
     Router::new().fallback(async |headers: HeaderMap| {
-        let kind = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
-        if kind.starts_with("application/grpc") {
+        if open_calls::is_grpc(&headers) {
             return tonic::Status::permission_denied(PERMISSION_DENIED).into_http::<Body>();
         }
         (StatusCode::FORBIDDEN, PERMISSION_DENIED).into_response()
@@ -323,18 +327,17 @@ where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let stalled = known.client.stalled.clone();
-    let known = Arc::new(known);
+    let account = CALL_MEMORY.account(known.peer, stalled.clone());
     let Front { entry, http2, .. } = front;
-    let service = entry.map_request(move |request: hyper::Request<Incoming>| {
-        let mut request = request.map(Body::new);
-        known.attach(request.extensions_mut());
-        request
-    });
     let pace = Pace::default();
     let service_pace = pace.clone();
-    let service = service.map_response(move |response: Response<Body>| {
-        service_pace.record_request(is_readable(&response));
-        response
+    let service = service_fn(move |mut request: hyper::Request<Incoming>| {
+        known.attach(request.extensions_mut());
+        let pace = service_pace.clone();
+        open_calls::serve(&account, entry.clone(), request).map(move |response| {
+            pace.record_request(is_readable(&response));
+            Ok::<_, Infallible>(response)
+        })
     });
     let streams = Streams::default();
     let mut builder = auto::Builder::new(streams.clone());
@@ -349,7 +352,7 @@ where
         .keep_alive_interval(http2.ping_after)
         .keep_alive_timeout(http2.ping_answer);
     let stream = TokioIo::new(Opening::new(stream, pace.clone()));
-    let connection = builder.serve_connection_with_upgrades(stream, TowerToHyperService::new(service));
+    let connection = builder.serve_connection_with_upgrades(stream, service);
     tokio::pin!(connection);
     let mut served = Served::new(connection, streams, pace);
     tokio::select! {
@@ -364,7 +367,7 @@ where
 
 /// Whether the request behind this response could be decoded. If not, tonic returns `Internal`, and the gateway adds
 /// [`Unreadable`].
-fn is_readable(response: &Response<Body>) -> bool {
+fn is_readable<B>(response: &Response<B>) -> bool {
     let internal = response.headers().get("grpc-status").is_some_and(|code| code == "13");
     !internal && response.extensions().get::<Unreadable>().is_none()
 }

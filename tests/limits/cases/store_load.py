@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from itertools import count, islice
 
 from connections import admitted
-from http2 import END_STREAM, REFUSED_STREAM, Connection, Stream, padded, request_headers, varint
+from http2 import END_STREAM, Connection, Stream, padded, request_headers, varint
 from inventory import value
 from servers import Server, running, store_member
 from trials import Trial, capacity, case, scenario
@@ -15,7 +15,6 @@ from trials import Trial, capacity, case, scenario
 # A gRPC message begins with a flag and its length.
 PREFIX = struct.Struct(">xI")
 WATCH_BATCH = 500
-STREAM_BATCH = 500
 VALUE_BYTES = 1 << 20
 RESPONSE_BYTES = 8 << 20
 
@@ -108,16 +107,6 @@ def store_connections(_trial: Trial, stack: ExitStack) -> Iterator[str]:
 
     while True:
         yield "" if admitted(connect) else "closed"
-
-
-@capacity("store:STREAMS_PER_CONNECTION", REFUSED_STREAM)
-def store_streams(_trial: Trial, stack: ExitStack) -> Iterator[str]:
-    """Each stream stays open, because its response is not read."""
-    server = stack.enter_context(running(store_member))
-    connection = Connection(stack.enter_context(server.connect()), window=1)
-    while True:
-        streams = [connection.open(request_headers("GET", "/version")) for _ in range(STREAM_BATCH)]
-        yield from map(connection.refusal, streams)
 
 
 @case("store:HTTP2_HEADER_BYTES", "status 431")

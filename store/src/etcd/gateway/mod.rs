@@ -437,7 +437,7 @@ fn too_large() -> Status {
     Status::resource_exhausted("http: request body too large")
 }
 
-fn refusal(status: &Status) -> Response {
+pub(super) fn refusal(status: &Status) -> Response {
     let code = i32::from(status.code());
     let body = json!({ "error": status.message(), "code": code, "message": status.message() });
     (http_status(status.code()), [(header::CONTENT_TYPE, "application/json")], body.to_string()).into_response()

@@ -33,7 +33,7 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
          background bolt compaction disk lease metrics
          mvcc::key mvcc::record engine mvcc
          auth check import lease_file planted quota
-         apply audit
+         apply audit call_memory
          cache census corruption options top watch
          readers
          shared
