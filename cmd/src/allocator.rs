@@ -9,15 +9,18 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// jemalloc options, read at process start. Without a background thread, jemalloc returns freed memory to the system
 /// only when the same threads allocate again, which may never happen after a burst of load.
+///
+/// Freed buffers are often too scattered to be reused. With the default decay of ten seconds, a process that fills and
+/// frees a memory budget every few seconds would take more than twice that budget.
 #[unsafe(export_name = "malloc_conf")]
-pub static SETTINGS: &[u8; 23] = b"background_thread:true\0";
+pub static SETTINGS: &[u8; 43] = b"background_thread:true,dirty_decay_ms:1000\0";
 
 /// The size from which jemalloc serves an allocation from a separate arena: its default `oversize_threshold`.
 const OVERSIZE_BYTES: usize = 8 << 20;
 
 /// Returns very large buffers to the system as soon as they are freed.
 ///
-/// With a background thread, jemalloc keeps them for ten seconds, like all others. They are rarely reused, so encoding a
+/// With a background thread, jemalloc keeps them for a while, like all others. They are rarely reused, so encoding a
 /// few large lists would leave several times their size in memory, where no budget counts it.
 pub fn release_large_buffers_at_once() -> io::Result<()> {
     let mut milliseconds: isize = 0;
