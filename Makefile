@@ -18,7 +18,7 @@ PREVIOUS_BINARY = $(if $(PREVIOUS),"$(abspath $(PREVIOUS))",$$(scripts/build-rel
 # Package managers take a lock, and cargo uses every core by itself.
 .NOTPARALLEL:
 .PHONY: help setup link build build-dev up down check test test-all timings parts dashboard page screenshots pictures package previous release-check rust-api reference cel-conformance machines fuzz differential differential-api differential-controllers differential-authz differential-node foreign-clients \
-	failover operations jepsen availability bench bench-api bench-services bench-page bench-logs bench-scheduler bench-idle bench-node-idle node-churn bench-soak bench-scale bench-sim-nodes bench-store conformance e2e addons kubelets kubernetes-clients gateways operators corpus \
+	failover operations jepsen availability bench bench-api bench-services bench-page bench-logs bench-scheduler bench-idle bench-node-idle node-churn bench-soak bench-scale bench-sim-nodes bench-store bench-clients conformance e2e addons kubelets kubernetes-clients gateways operators corpus \
 	integration tenants ingress bench-ingress etcd-versions migration drill application-availability unpacked why-cases kube-prometheus upgrade upgrade-apply outside
 
 FIRST_TARGETS := up down test check test-all build package setup reference timings
@@ -268,3 +268,6 @@ BENCH_ETCD ?= $(if $(filter file,$(origin ETCD)),$(shell scripts/build-etcd 3.7)
 BENCH_STORE ?=
 bench-store: setup-tools unpacked ## Benchmark the packaged store against etcd 3.7 (BENCH_ETCD=/path/to/etcd, BENCH_STORE=--quick); writes docs/reference/benchmarks/store.md
 	$(BENCH_SCRIPTS)/save-results --page docs/.store.md store target/unpacked/pintle bench store --against $(BENCH_ETCD) $(BENCH_STORE) --svg docs/reference/bench-store.svg --markdown docs/.store.md
+
+bench-clients: setup-tools unpacked ## Benchmark the packaged store against etcd 3.7 through etcd's Go client (BENCH_CLIENTS="-only queue"); needs root and Go
+	$(PACKAGED) $(BENCH_SCRIPTS)/bench-clients $(BENCH_CLIENTS)

@@ -35,6 +35,10 @@ jobs:
       - uses: actions/setup-node@v5
         with:
           node-version: 22
+      - uses: actions/setup-go@v6
+        with:
+          go-version-file: tools/bench/clients/go.mod
+          cache: false
       - uses: actions/cache@v4
         with:
           path: |
