@@ -30,6 +30,7 @@ use pintle_base::clock;
 use pintle_base::planted::{self, Bug};
 
 use crate::core::StoredMembership;
+use crate::lease::LeaderLease;
 use crate::limits;
 use crate::node::Node;
 use crate::refusal::Refused;
@@ -75,10 +76,10 @@ impl Tally {
 impl Node {
     /// Returns the highest term in which this member may have voted. It reads the durable vote, because a vote is
     /// granted only after it is synced. Fails on a member that may have lost a vote and is not fenced yet
-    /// ([`crate::fence`]).
+    /// ([`crate::fence`]). The next vote is [delayed](crate::lease).
     pub fn newest_term(&self) -> Result<u64, tonic::Status> {
         self.check_may_receive()?;
-        let vote = self.persisted_vote();
+        let vote = self.open_log().and_then(|log| log.report_vote());
         vote.map(|vote| vote.leader_id.term).ok_or_else(|| tonic::Status::unavailable("no vote was ever written here"))
     }
 
@@ -92,9 +93,29 @@ impl Node {
         Ok(index)
     }
 
+    /// Returns an applied read index if this member is a quorum by itself. That saves a read two changes of thread.
+    pub(crate) fn applied_read_index_of_sole_voter(&self) -> Option<u64> {
+        if !self.is_sole_voter() || self.is_stopping() || !self.leads() {
+            return None;
+        }
+
+        let term = self.led_term()?;
+        let has_begun_term = self.applying.applied().is_some_and(|id| id.leader_id.term >= term);
+        let index = self.applying.begun().max(self.links.commit_sent());
+        let is_applied = has_begun_term && index <= self.applying.last();
+        (is_applied && self.newest_term().is_ok_and(|newest| newest <= term)).then_some(index)
+    }
+
+    fn is_sole_voter(&self) -> bool {
+        let metrics = self.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        let voter_sets = metrics.membership_config.membership().get_joint_config();
+        voter_sets.iter().flatten().all(|voter| *voter == self.me().id)
+    }
+
     /// The last index that a client may have seen of `term` or an earlier one. An entry that is acknowledged later is
     /// concurrent with the read, which need not see it.
-    async fn exposed_index(&self, term: u64) -> Result<u64, Refused> {
+    pub(crate) async fn exposed_index(&self, term: u64) -> Result<u64, Refused> {
         let began = clock::timeout(self.timing().timeout(), self.term_began(term)).await;
         began.map_err(|_| Refused::NotLeader(None))?;
 
@@ -123,7 +144,11 @@ impl Node {
 
     async fn confirm_with_quorum(&self, term: u64) -> Result<(), Refused> {
         let me = self.me().id;
-        let mut tally = Tally::of(&self.membership());
+        let membership = self.membership();
+        let lease = LeaderLease::begin(term, *membership.log_id());
+        let mut all_delay_votes = true;
+
+        let mut tally = Tally::of(&membership);
         if self.newest_term().is_ok_and(|newest| newest <= term) {
             tally.count(me);
         }
@@ -146,7 +171,10 @@ impl Node {
                 }
             };
             match response {
-                Some((Ok(newest), link)) if newest <= term => tally.count(link.id),
+                Some((Ok(newest), link)) if newest.term <= term => {
+                    tally.count(link.id);
+                    all_delay_votes &= newest.delays_votes;
+                }
                 // A voter has moved on to a later term, whose leader may have committed entries that this one lacks.
                 Some((Ok(_), _)) => return Err(Refused::NotLeader(None)),
                 Some((Err(status), link)) => {
@@ -157,7 +185,17 @@ impl Node {
                 None => return Err(Refused::NotLeader(None)),
             }
         }
+
+        if all_delay_votes {
+            *self.lease.lock() = Some(lease);
+        }
         Ok(())
+    }
+
+    /// Whether no term after `term` can have a leader now.
+    pub(crate) fn holds_lease(&self, term: u64) -> bool {
+        let lease = *self.lease.lock();
+        lease.is_some_and(|lease| lease.covers(term, self.membership_id()))
     }
 }
 

@@ -66,7 +66,10 @@ impl Handle {
     ///
     /// A read of the state machine after that is linearizable.
     pub async fn read_index(&self) -> Result<u64, ReadError> {
-        self.reads.read_index().await
+        match self.node.applied_read_index_of_sole_voter() {
+            Some(index) => Ok(index),
+            None => self.reads.read_index().await,
+        }
     }
 
     /// Calls the leader's handler once, without a log entry. The handler sees the state as a linearizable read would.
@@ -97,7 +100,7 @@ impl Handle {
         self.node.unconfirmed_handler.get_or_init(|| handler);
     }
 
-    /// Internal. Confirms with a quorum that this member still leads in `term`, without waiting for a slow apply.
+    /// Internal. Confirms that this member still leads in `term`, without waiting for a slow apply.
     /// Returns the commands that a linearizable read must see and that may not be applied here yet.
     #[doc(hidden)]
     pub async fn confirm_term(&self, term: u64) -> Result<Vec<Bytes>, LeaderCallError> {

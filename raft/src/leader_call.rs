@@ -77,10 +77,14 @@ impl Node {
         handler(term, request).await.ok_or_else(|| Refused::Unknown("the call failed on the leader".to_owned()))
     }
 
-    /// Confirms with a quorum that this member leads in `term`. Every command that a linearizable read must see has
-    /// then been applied here, or is in the result.
+    /// Confirms that this member leads in `term`, by its [lease](crate::lease) or with a quorum. Every command that a
+    /// linearizable read must see has then been applied here, or is in the result.
     pub async fn confirm_term(&self, term: u64) -> Result<Vec<Bytes>, Refused> {
-        let index = self.read_index_in_term(term).await?;
+        let index = if self.holds_lease(term) {
+            self.exposed_index(term).await?
+        } else {
+            self.read_index_in_term(term).await?
+        };
 
         let is_slow = clock::timeout(limits::LEADER_CALL_APPLY_WAIT, self.applying.reached(index)).await.is_err();
         if is_slow && let Some(commands) = self.unapplied_commands(index) {

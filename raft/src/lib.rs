@@ -41,6 +41,7 @@ pub mod inspect;
 mod integrity;
 mod leader_call;
 mod leading;
+mod lease;
 pub mod limits;
 mod liveness;
 mod log;

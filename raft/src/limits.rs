@@ -88,6 +88,13 @@ pub const FORWARD_TIMEOUT: Duration = Duration::from_secs(8);
 /// The same timeout after the leader has changed, so that the old leader can still report what it had committed.
 pub const DEPOSED_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Time after reporting its term in which a voter completes no vote for a later one. A leadership transfer may take twice
+/// this much longer; an election after a failure begins later anyway.
+pub(crate) const VOTE_DELAY: Duration = Duration::from_millis(10);
+
+/// Time for which a leader relies on that. The rest covers clocks that run at different rates.
+pub(crate) const LEADER_LEASE: Duration = Duration::from_millis(8);
+
 /// Longest wait of a read index round for more reads, if the round before served many.
 pub const READ_LINGER: Duration = Duration::from_millis(1);
 
@@ -116,6 +123,9 @@ pub const COMMIT_LINGER: Duration = Duration::from_millis(1);
 /// Bytes of recent entries kept in memory for replication and apply. Entries that are not yet on disk are kept beyond
 /// it.
 pub const TAIL_BYTES: usize = 32 << 20;
+
+/// Bytes above which applied entries leave memory. A follower that is further behind gets them from the log's files.
+pub(crate) const TAIL_APPLIED_BYTES: usize = 4 << 20;
 
 /// Interval of tail eviction: entries that are on disk and were already in memory at the previous pass are dropped.
 pub const TAIL_AGE: Duration = Duration::from_secs(60);

@@ -22,6 +22,7 @@ use crate::core::{RaftLogId, Record, StoredMembership, TypeConfig, Vote, next_in
 use crate::fatal::{FatalCell, StopReason};
 use crate::identity::Identity;
 use crate::leading::Leading;
+use crate::lease::LeaderLease;
 use crate::limits;
 use crate::liveness::{Liveness, PreVotes};
 use crate::log::Shared;
@@ -89,6 +90,7 @@ pub(crate) struct Node {
     pub single_certificate: Mutex<BTreeSet<u64>>,
     pub peer_policy: watch::Sender<Option<PeerPolicy>>,
     pub leading: Leading,
+    pub lease: Mutex<Option<LeaderLease>>,
     pub leader_handler: OnceLock<LeaderHandler>,
     /// Takes precedence over `leader_handler`; see [`crate::leader_call`].
     pub unconfirmed_handler: OnceLock<LeaderHandler>,
@@ -143,6 +145,7 @@ impl Node {
             leading,
             leader_handler: OnceLock::new(),
             unconfirmed_handler: OnceLock::new(),
+            lease: Mutex::default(),
             is_upgraded: AtomicBool::new(false),
             callers,
             status: watch::Sender::new(first),
@@ -274,6 +277,11 @@ impl Node {
     /// The newest membership in the log, committed or not.
     pub fn membership(&self) -> StoredMembership {
         StoredMembership::clone(&self.raft.metrics().borrow_watched().membership_config)
+    }
+
+    /// The entry that has the current membership.
+    pub fn membership_id(&self) -> Option<RaftLogId> {
+        *self.raft.metrics().borrow_watched().membership_config.log_id()
     }
 
     pub fn leader(&self) -> Option<u64> {

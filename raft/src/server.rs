@@ -34,7 +34,7 @@ use crate::refusal::{Refused, refusal};
 use crate::snapshot::{Incoming, Snapshot};
 use crate::transport::peer_policy::PeerAccess;
 use crate::transport::tls::{self, Accepted, Caller, ServerTls};
-use crate::transport::{APPLIED_KEY, CLOCK_KEY, SYNC_TIME_KEY, log_hint};
+use crate::transport::{APPLIED_KEY, CLOCK_KEY, DELAYS_VOTES_KEY, SYNC_TIME_KEY, log_hint};
 use crate::wire::{self, WireError};
 use crate::{fence, limits, peer_certificates};
 
@@ -278,7 +278,10 @@ impl Consensus for Service {
             })
             .buffer_unordered(limits::REQUESTS_IN_FLIGHT)
             .flat_map(stream::iter);
-        Ok(Response::new(responses.boxed()))
+
+        let mut response = Response::new(responses.boxed());
+        response.metadata_mut().insert(DELAYS_VOTES_KEY, 1_u32.into());
+        Ok(response)
     }
 
     async fn change(&self, request: Request<pb::ChangeRequest>) -> RpcResult<pb::ChangeResponse> {

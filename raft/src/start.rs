@@ -223,6 +223,7 @@ pub(crate) async fn compose(
     let founded_alone = !has_log && founders.len() == 1;
     let setup = Setup { data_dir, identity, founded_alone, founders, given, timing, callers };
     let (leading, parts, read_requests) = leading::channels();
+    log.follow_applied(applying.watch());
     let node = Arc::new(Node::new(raft, links, &log, applying, snapshots, setup, leading, fatal));
     let (proposals, batcher) = propose::channel();
     let (reads, rounds) = read::channel();

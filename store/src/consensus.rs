@@ -95,7 +95,7 @@ pub(crate) trait Consensus: Send + Sync + 'static {
     fn call_leader(&self, request: Bytes) -> BoxFuture<'_, Result<Bytes, LeaderCallError>>;
     /// Sets the handler, which runs as soon as a call arrives at a member that believes that it leads.
     fn serve_leader_calls(&self, handler: LeaderHandler);
-    /// Confirms with a quorum that this member still leads in `term`. Returns the commands that a linearizable read
+    /// Confirms that this member still leads in `term`. Returns the commands that a linearizable read
     /// must see and that may not be applied here yet.
     fn confirm_term(&self, term: u64) -> BoxFuture<'_, Result<Vec<Bytes>, LeaderCallError>>;
     /// Commits one batch in `term`, in which this member leads, without waiting for any apply.

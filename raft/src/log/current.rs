@@ -16,6 +16,9 @@ use super::segment::{self, End, Head, SECTOR};
 use crate::limits;
 use crate::metrics::Took;
 
+const PAGE_BYTES: u64 = 4 << 10;
+static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
+
 /// The newest log file. One thread writes it; others read through `file`.
 pub(super) struct Current {
     pub file: Arc<File>,
@@ -39,7 +42,7 @@ impl Current {
             file.write_all_at(&last, at)?;
         }
         let mut current = Self { file, head, at: end.at, sequence: end.sequence, prepared: end.at };
-        current.prepare(end.at + end.unfinished.max(limits::PREPARED_BYTES))?;
+        current.prepare(end.at + end.unfinished.max(limits::PREPARED_BYTES), 0)?;
         Ok(current)
     }
 
@@ -47,7 +50,7 @@ impl Current {
     pub fn begin(file: Arc<File>, head: Head) -> io::Result<Self> {
         let at = SECTOR as u64;
         let mut current = Self { file, head, at, sequence: head.first, prepared: at };
-        current.prepare(at + limits::PREPARED_BYTES)?;
+        current.prepare(at + limits::PREPARED_BYTES, 0)?;
         Ok(current)
     }
 
@@ -66,14 +69,14 @@ impl Current {
         let end = self.at + length;
         if self.prepared < end {
             // The write is longer than the zeroed space.
-            self.prepare(end)?;
+            self.prepare(end, length)?;
             self.sync()?;
         }
         debug_assert!(end <= self.prepared, "a write goes only where zeros were synced before");
         self.file.write_all_at(bytes, self.at)?;
         if self.prepared < end + length + limits::PREPARED_BYTES / 2 {
             // The next writes may be as long. The zeros are synced together with this write.
-            self.prepare(end + length + limits::PREPARED_BYTES)?;
+            self.prepare(end + length + limits::PREPARED_BYTES, length)?;
         }
         let writing = began.elapsed();
         self.sync()?;
@@ -82,12 +85,14 @@ impl Current {
         Ok(Took { writing, syncing: began.elapsed().saturating_sub(writing) })
     }
 
-    /// Writes zeros up to `until`, or the end of the file.
-    fn prepare(&mut self, until: u64) -> io::Result<()> {
-        static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
+    /// Writes zeros up to `until`, or the end of the file, in pieces that suit later writes of `write_bytes`.
+    ///
+    /// The page cache may hold each piece as one folio, all of which a small write would then dirty.
+    fn prepare(&mut self, until: u64, write_bytes: u64) -> io::Result<()> {
+        let piece_bytes = write_bytes.clamp(PAGE_BYTES, ZEROS.len() as u64).next_power_of_two();
         let until = until.min(self.head.size);
         while self.prepared < until {
-            let length = (until - self.prepared).min(ZEROS.len() as u64);
+            let length = (until - self.prepared).min(piece_bytes - self.prepared % piece_bytes);
             self.file.write_all_at(&ZEROS[..usize::try_from(length).unwrap_or(0)], self.prepared)?;
             self.prepared += length;
         }

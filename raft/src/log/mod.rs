@@ -24,7 +24,7 @@ mod writer;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -128,6 +128,8 @@ pub(crate) struct Shared {
     pub queue: Queue,
     /// Index after the last entry on stable storage.
     flushed: watch::Sender<u64>,
+    /// Index after the last applied entry.
+    applied: OnceLock<watch::Receiver<u64>>,
     /// Start time of the write in progress.
     writing: Mutex<Option<Instant>>,
     /// Durations of the latest synced writes.
@@ -144,6 +146,8 @@ pub(crate) struct State {
     is_syncing_vote: bool,
     /// When this process last synced a vote.
     voted_at: Option<Instant>,
+    /// When a leader may last have learned the vote, see [`crate::lease`].
+    vote_reported_at: Option<Instant>,
     purged: Option<RaftLogId>,
     committed: Option<RaftLogId>,
     last: Option<RaftLogId>,
@@ -158,6 +162,11 @@ impl Shared {
     /// Index after the last entry on stable storage.
     pub fn flushed(&self) -> watch::Receiver<u64> {
         self.flushed.subscribe()
+    }
+
+    /// Lets applied entries leave memory sooner.
+    pub fn follow_applied(&self, applied: watch::Receiver<u64>) {
+        self.applied.get_or_init(|| applied);
     }
 
     /// Marks the start of a write, unless one is in progress.
@@ -215,6 +224,13 @@ impl Shared {
     /// The newest vote, whose term is on stable storage. A vote is visible here before any peer learns of it.
     pub fn vote(&self) -> Option<Vote> {
         self.state.lock().vote
+    }
+
+    /// Like [`Self::vote`]. No vote in a later term is completed within [`limits::VOTE_DELAY`] from now.
+    pub fn report_vote(&self) -> Option<Vote> {
+        let mut state = self.state.lock();
+        state.vote_reported_at = Some(clock::now());
+        state.vote
     }
 
     /// Ends the log without its writer: releases everything that waits for a write or a flush.

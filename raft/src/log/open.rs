@@ -8,7 +8,7 @@
 use std::fs;
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use openraft::EntryPayload;
 use parking_lot::Mutex;
@@ -62,11 +62,14 @@ pub(crate) fn open_stepwise(
     appender.sync().map_err(failed)?;
     mark.renew(Mark { vote: state.vote, last: state.last, segment: appender.number() })
         .map_err(|source| OpenError::Mark { source })?;
+    // The previous process may have reported its vote just before it ended.
+    let state = State { vote_reported_at: Some(pintle_base::clock::now()), ..state };
     let shared = Arc::new(Shared {
         segments,
         state: Mutex::new(state),
         queue: Queue::new(),
         flushed,
+        applied: OnceLock::new(),
         writing: Mutex::default(),
         syncs: Mutex::default(),
         synced_at: Mutex::default(),
@@ -223,7 +226,7 @@ impl State {
         }
         self.last = Some(entry.log_id);
         self.tail.push(entry);
-        self.tail.shrink(want.saturating_add(1));
+        self.tail.shrink(want.saturating_add(1), 0);
         Ok(())
     }
 }

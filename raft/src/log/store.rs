@@ -56,8 +56,17 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.0.queue.push(Operation::Vote(*vote, done)).await?;
         saved.await.map_err(io::Error::other)??;
 
+        // From here on the new term is reported, so no further leader lease begins.
+        let reported_at = {
+            let mut state = self.0.state.lock();
+            state.vote = Some(*vote);
+            state.vote_reported_at
+        };
+        if let Some(reported_at) = reported_at.filter(|at| at.elapsed() < limits::VOTE_DELAY) {
+            clock::sleep_until(reported_at + limits::VOTE_DELAY).await;
+        }
+
         let mut state = self.0.state.lock();
-        state.vote = Some(*vote);
         state.is_syncing_vote = false;
         state.voted_at = Some(clock::now());
         Ok(())

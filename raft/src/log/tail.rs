@@ -45,9 +45,14 @@ impl Tail {
         }
     }
 
-    /// Forgets the oldest entries of those before `flushed`, until the rest is within bounds.
-    pub fn shrink(&mut self, flushed: u64) {
-        while self.bytes > limits::TAIL_BYTES && self.first().is_some_and(|first| first < flushed) {
+    /// Forgets the oldest entries of those before `flushed`, until the rest is within bounds. Fewer of those before
+    /// `applied` are kept.
+    pub fn shrink(&mut self, flushed: u64, applied: u64) {
+        while let Some(first) = self.first().filter(|first| *first < flushed) {
+            let limit = if first < applied { limits::TAIL_APPLIED_BYTES } else { limits::TAIL_BYTES };
+            if self.bytes <= limit {
+                return;
+            }
             self.pop_front();
         }
     }
@@ -105,6 +110,15 @@ mod tests {
         tail
     }
 
+    #[test]
+    fn only_applied_entries_leave_at_the_lower_limit() {
+        let mut tail = tail(0..10, limits::TAIL_APPLIED_BYTES / 3);
+        tail.shrink(10, 4);
+        assert_eq!(tail.first(), Some(4));
+        tail.shrink(10, 10);
+        assert_eq!(tail.first(), Some(8));
+    }
+
     fn entry(index: u64, bytes: usize) -> Entry {
         let payload = EntryPayload::Normal(Batch(Bytes::from(vec![0; bytes])));
         Entry { log_id: raft_log_id(LogId { term: 1, index }), payload }
@@ -126,9 +140,9 @@ mod tests {
     #[test]
     fn only_flushed_entries_are_evicted() {
         let mut tail = tail(0..100, 1 << 20);
-        tail.shrink(10);
+        tail.shrink(10, 0);
         assert_eq!(tail.first(), Some(10));
-        tail.shrink(100);
+        tail.shrink(100, 0);
         assert!(tail.bytes <= limits::TAIL_BYTES && tail.first() > Some(10));
     }
 

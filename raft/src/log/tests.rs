@@ -105,6 +105,23 @@ impl Opened {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn vote_is_delayed_only_after_a_start_or_a_report_of_the_previous_one() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let mut log = reopen(&dir).expect("open");
+    let mut is_delayed = async |term| {
+        let began = pintle_base::clock::now();
+        log.store.save_vote(&Vote::new(term, 1)).await.expect("vote");
+        began.elapsed() >= limits::VOTE_DELAY
+    };
+
+    assert!(is_delayed(1).await);
+    assert!(!is_delayed(2).await);
+    assert_eq!(log.shared.report_vote(), Some(Vote::new(2, 1)));
+    assert!(is_delayed(3).await);
+    log.close();
+}
+
 /// A closed log with a vote of term 2 and the entries 0..10.
 async fn filled() -> TempDir {
     let dir = tempfile::tempdir().expect("temporary directory");

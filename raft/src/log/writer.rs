@@ -379,9 +379,10 @@ impl Worker {
 
     /// Publishes how far the log is durable, unless a queued truncation takes some of that back.
     fn publish(&mut self, flushed: u64) {
+        let applied = self.shared.applied.get().map_or(0, |applied| *applied.borrow());
         let mut state = self.shared.state.lock();
         if state.truncations == self.truncations {
-            state.tail.shrink(flushed);
+            state.tail.shrink(flushed, applied);
             if self.aged.elapsed() >= limits::TAIL_AGE {
                 self.aged = clock::now();
                 state.tail.age(flushed);

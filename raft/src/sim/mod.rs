@@ -165,6 +165,37 @@ fn deposed_leader_cannot_confirm_leadership() {
     }
 }
 
+#[test]
+fn isolated_leader_relies_on_its_lease_only_for_calls_and_only_briefly() {
+    log();
+    for seed in 0..SEEDS {
+        let report = simulate(seed, |cluster| async move {
+            let leader = cluster.running(cluster.formed().await);
+            let (id, term) = (leader.node.me().id, cluster.term());
+            cluster.net.set_weather(Weather { slowest: 200, ..Weather::FAIR });
+            // The first confirmation may have to open a stream.
+            for _ in 0..2 {
+                leader.node.confirm().await.expect("it leads");
+            }
+
+            cluster.net.isolate(id, cluster.others(id));
+            assert!(leader.node.confirm_term(term).await.is_ok(), "seed {seed}");
+            assert!(!leader.node.holds_lease(term + 1), "seed {seed}");
+            let late_call = async {
+                clock::sleep(crate::limits::LEADER_LEASE).await;
+                leader.node.confirm_term(term).await
+            };
+            let (read, late_call) = tokio::join!(leader.node.confirm(), late_call);
+            assert!(read.is_err() && late_call.is_err(), "seed {seed}");
+
+            drop(leader);
+            cluster.net.heal();
+            cluster.settle().await
+        });
+        assert_eq!(report.violations, [""; 0], "seed {seed}");
+    }
+}
+
 /// A killed process takes its connections with it and its port refuses new ones: nobody waits for the election timeout.
 #[test]
 fn leader_is_replaced_immediately_after_its_process_exits() {

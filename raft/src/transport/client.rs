@@ -21,7 +21,7 @@ use tonic::Status;
 use tower::ServiceExt;
 
 use super::connection::{Client, Connection, Dial, client, connect_error};
-use super::exchange::Exchange;
+use super::exchange::{Exchange, Response};
 use super::reachability::Reachability;
 use super::{APPLIED_KEY, CLOCK_KEY, Me, SYNC_TIME_KEY};
 use crate::core::{Record, TypeConfig};
@@ -234,6 +234,13 @@ pub(crate) struct Health {
     pub is_impaired: bool,
 }
 
+/// The highest term in which a peer may have voted.
+pub(crate) struct NewestTerm {
+    pub term: u64,
+    /// See [`crate::lease`].
+    pub delays_votes: bool,
+}
+
 impl Link {
     pub fn header(&self) -> pb::Header {
         self.me.header(self.id)
@@ -241,7 +248,8 @@ impl Link {
 
     /// Forwards commands to the leader, whose response comes in one or more messages. The caller sets the timeout.
     pub async fn propose(&self, commands: Vec<bytes::Bytes>) -> Result<Vec<Outcome>, Status> {
-        self.large.send_request(|| self.header(), Question::Propose(pb::Commands { commands })).await
+        let response = self.large.send_request(|| self.header(), Question::Propose(pb::Commands { commands })).await?;
+        Ok(response.outcomes)
     }
 
     pub async fn read_index(&self) -> Result<Option<Outcome>, Status> {
@@ -249,9 +257,10 @@ impl Link {
     }
 
     /// Asks the peer for the highest term in which it may have voted, as of its response.
-    pub async fn newest_term(&self, limit: Duration) -> Result<u64, Status> {
-        match self.send_request(limit, Question::NewestTerm(pb::Blank {})).await? {
-            Some(Outcome::Term(term)) => Ok(term),
+    pub async fn newest_term(&self, limit: Duration) -> Result<NewestTerm, Status> {
+        let Response { mut outcomes, delays_votes } = self.exchange(limit, Question::NewestTerm(pb::Blank {})).await?;
+        match outcomes.pop() {
+            Some(Outcome::Term(term)) => Ok(NewestTerm { term, delays_votes }),
             Some(Outcome::Failed(reason)) => Err(Status::unavailable(reason)),
             _ => Err(Status::internal("invalid response to a term request")),
         }
@@ -353,8 +362,12 @@ impl Link {
 
     /// Sends a request whose response is a single message.
     async fn send_request(&self, limit: Duration, request: Question) -> Result<Option<Outcome>, Status> {
-        let response = async { self.small.send_request(|| self.header(), request).await.map(tonic::Response::new) };
-        within(limit, response).await.map(|mut outcomes| outcomes.pop())
+        Ok(self.exchange(limit, request).await?.outcomes.pop())
+    }
+
+    async fn exchange(&self, limit: Duration, request: Question) -> Result<Response, Status> {
+        let response = self.small.send_request(|| self.header(), request);
+        clock::timeout(limit, response).await.unwrap_or_else(|_| Err(timed_out(limit)))
     }
 
     pub async fn change(&self, change: pb::change_request::Change) -> Result<pb::ChangeResponse, Status> {

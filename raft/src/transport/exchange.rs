@@ -16,12 +16,19 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
+use super::DELAYS_VOTES_KEY;
 use super::connection::Client;
 use crate::history::{History, Tag};
 use crate::limits;
 
 /// All response messages for one request id.
 type Outcomes = Vec<Outcome>;
+
+pub(super) struct Response {
+    pub outcomes: Outcomes,
+    /// Whether the process that responded [delays its votes](crate::lease).
+    pub delays_votes: bool,
+}
 
 /// Requests to one peer over one connection.
 pub(super) struct Exchange(Arc<Streams>);
@@ -48,7 +55,7 @@ impl Exchange {
         &self,
         hello: impl FnOnce() -> pb::Header,
         request: Question,
-    ) -> Result<Outcomes, Status> {
+    ) -> Result<Response, Status> {
         let open = match self.0.current().await {
             Some(open) => open,
             None => {
@@ -64,7 +71,8 @@ impl Exchange {
         if open.asks.send(pb::Ask { id, question: Some(request) }).await.is_err() {
             return Err(open.ended());
         }
-        response.await.map_err(|_| open.ended())
+        let outcomes = response.await.map_err(|_| open.ended())?;
+        Ok(Response { outcomes, delays_votes: open.delays_votes })
     }
 }
 
@@ -87,11 +95,12 @@ impl Streams {
         let (asks, receiver) = mpsc::channel(limits::REQUESTS_IN_FLIGHT);
         let first = pb::Ask { id: 0, question: Some(Question::Hello(hello)) };
         asks.try_send(first).map_err(|_| Status::internal("a new stream is full"))?;
-        let responses = self.client.clone().exchange(ReceiverStream::new(receiver)).await?.into_inner();
+        let responses = self.client.clone().exchange(ReceiverStream::new(receiver)).await?;
+        let delays_votes = responses.metadata().contains_key(DELAYS_VOTES_KEY);
         let expected = Arc::new(Mutex::new(Waiting::default()));
         // The task must not hold the sending half: the stream ends once its last user is gone.
-        tokio::spawn(listen(responses, Arc::clone(&expected)));
-        let open = Arc::new(Open { tag, asks, next: AtomicU64::new(1), expected });
+        tokio::spawn(listen(responses.into_inner(), Arc::clone(&expected)));
+        let open = Arc::new(Open { tag, delays_votes, asks, next: AtomicU64::new(1), expected });
         *current = Some(Arc::clone(&open));
         Ok(open)
     }
@@ -100,6 +109,7 @@ impl Streams {
 /// A stream.
 struct Open {
     tag: Tag,
+    delays_votes: bool,
     asks: mpsc::Sender<pb::Ask>,
     next: AtomicU64,
     expected: Arc<Mutex<Waiting>>,
@@ -179,7 +189,10 @@ mod tests {
 
     fn open() -> (Open, mpsc::Receiver<pb::Ask>) {
         let (asks, receiver) = mpsc::channel(1);
-        (Open { tag: Tag::LEGACY, asks, next: AtomicU64::new(1), expected: Arc::default() }, receiver)
+        (
+            Open { tag: Tag::LEGACY, delays_votes: true, asks, next: AtomicU64::new(1), expected: Arc::default() },
+            receiver,
+        )
     }
 
     fn index(id: u64, index: u64, more: bool) -> pb::Answer {

@@ -45,6 +45,9 @@ pub(crate) const APPLIED_KEY: &str = "pintle-applied-index";
 /// Metadata of a probe's response: the sender's wall clock in Unix milliseconds. Releases up to `98433dc5` send none.
 pub(crate) const CLOCK_KEY: &str = "pintle-clock-millis";
 
+/// Metadata of an exchange's response: the sender [delays its votes](crate::lease). Releases up to `98433dc5` do not.
+pub(crate) const DELAYS_VOTES_KEY: &str = "pintle-delays-votes";
+
 /// This member as its messages name it.
 #[derive(Clone, Debug)]
 pub(crate) struct Me {

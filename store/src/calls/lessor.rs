@@ -1,7 +1,7 @@
 //! The leader's side of lease renewals. It responds from its table ([`crate::lease`]), and opens windows in the
 //! background, so that a slow log delays only leases without one, and a slow apply delays those only briefly.
 //!
-//! Always holds: a renewal is acknowledged only after a quorum has confirmed the leader since the call arrived, and
+//! Always holds: a renewal is acknowledged only by a member that had no successor when the call arrived, and
 //! only if no unapplied command that a linearizable read would see can grant or end the lease.
 
 use std::collections::BTreeSet;
