@@ -166,7 +166,8 @@ mod tests {
                 let second = connect(&memory, 2);
                 let small = connect(&memory, 3);
 
-                let mut charges = vec![largest.charge(held - limit / 3 - 10), second.charge(limit / 3), small.charge(10)];
+                let mut charges =
+                    vec![largest.charge(held - limit / 3 - 10), second.charge(limit / 3), small.charge(10)];
                 assert_eq!(largest.close.is_cancelled(), held > limit, "{held}");
 
                 if held > limit {

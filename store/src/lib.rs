@@ -34,6 +34,7 @@ pub mod etcd;
 pub mod fuzzing;
 mod import;
 mod integrity;
+mod key_index;
 mod lease;
 mod lease_file;
 pub mod limits;

@@ -76,7 +76,7 @@ pub(crate) const LEASE_PROBE_PAUSE: Duration = Duration::from_secs(10);
 /// How often a member saves the remaining times of leases, and the shortest TTL that it saves. A crash prolongs a lease
 /// by at most this and the downtime.
 pub(crate) const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
-/// Renewals at which a batch is full. A batch takes one round trip to a quorum.
+/// Renewals at which a batch is full. A batch takes at most one round trip to a quorum.
 pub const LEASE_RENEWALS_BATCH: usize = 4096;
 /// Unanswered batches of a stream, and of a member. With more than one, a logged renewal does not hold up all others.
 pub const LEASE_BATCHES_IN_FLIGHT: usize = 4;
@@ -128,6 +128,24 @@ pub const CACHED_PART_CHANGES_MOST: usize = 512;
 /// Number and bytes of changes kept for reads that began before them. Results of slower reads are not cached.
 pub const CACHE_RECENT_CHANGES: usize = 4096;
 pub const CACHE_RECENT_BYTES: usize = 8 << 20;
+/// Bytes of the key index: about 250,000 keys. One scan indexes at most half as many.
+pub(crate) const KEY_INDEX_BYTES: usize = 32 << 20;
+/// Keys of a new segment of the key index. A change moves half of them, and may copy all.
+pub(crate) const KEY_SEGMENT_KEYS: usize = 256;
+/// Keys, or bytes of values, from which a span is indexed for reads that need no values. Less is as quick to scan.
+pub(crate) const KEY_SEGMENT_KEYS_LEAST: usize = 32;
+pub(crate) const KEY_SEGMENT_VALUE_BYTES_LEAST: usize = 64 << 10;
+/// Dead rows from which a span is indexed for all reads, and further ones for each live key: looking that up takes as long
+/// as passing over this many.
+pub(crate) const KEY_SEGMENT_DEAD_ROWS: u64 = 32;
+pub(crate) const KEY_SEGMENT_DEAD_ROWS_PER_KEY: u64 = 8;
+/// Deleted keys from which a segment forgets those that are so many revisions old. Reads before them scan the database.
+pub(crate) const KEY_SEGMENT_DELETIONS: usize = 32;
+pub(crate) const KEY_SEGMENT_DELETION_REVISIONS: i64 = 256;
+/// Versions up to which a hash reads them in key order, which is several times faster and takes 24 bytes for each.
+pub(crate) const HASH_SCAN_ROWS: i64 = 1 << 20;
+/// Largest limit of a sorted or filtered range whose values are looked up after the keys are chosen.
+pub(crate) const SORTED_LOOKUPS: i64 = 64;
 /// How often caches evict entries unused since the previous tick, so that memory is freed some minutes after a load
 /// peak.
 pub const CACHE_TICK: Duration = Duration::from_secs(120);

@@ -7,6 +7,7 @@
 
 use std::cell::RefCell;
 use std::io;
+use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -23,11 +24,12 @@ use crate::engine::{
     EXPECTED_PREFIX, Generation, IMPORT_KEY, KV, LEASE, LOADING_KEY, MEMBER_PREFIX, MEMBERSHIP_KEY, META, REV,
     SCRUBBED_KEY, STATE_KEY, verify_checkpoint,
 };
+use crate::key_index::{self, Detail};
 use crate::metrics::Applying;
 use crate::mvcc::head::Heads;
 use crate::mvcc::key::{self, Interval};
 use crate::mvcc::lookup::Lookup;
-use crate::mvcc::record::{Version, encode_change, encode_checked};
+use crate::mvcc::record::{Row, Version, encode_change, encode_checked};
 use crate::mvcc::view::{Source, View, Visit, attachment_key, lease_key};
 use crate::shared::Shared;
 use crate::watch::Revision;
@@ -41,12 +43,13 @@ pub struct StoreMachine {
     fingerprint: Option<Fingerprint>,
 }
 
-/// The stored state with the head index in front of it.
+/// The stored state with the head index and the key index in front of it.
 struct Base<'a> {
     view: &'a View<'a>,
     /// For keys that the head index lacks.
     lookup: RefCell<Lookup<'a>>,
     heads: &'a Heads,
+    keys: key_index::Session,
 }
 
 impl StoreMachine {
@@ -85,6 +88,7 @@ impl StoreMachine {
             let (batch, began) = (batch(&generation)?, metrics::begin());
             self.shared.census.record(&plan.changes);
             self.shared.cache.record(&plan.changes);
+            self.shared.key_index.record(&plan.changes);
             self.shared.writes(plan.revision);
             generation.write(batch)?;
             if !commands.is_empty() {
@@ -151,12 +155,14 @@ impl StoreMachine {
     fn close_caches(&self) {
         self.shared.census.reset(i64::MAX); // counts begun on the old state must not continue on the new one
         self.shared.cache.close();
+        self.shared.key_index.close();
         self.shared.writes(i64::MAX);
     }
 
     fn plan(&mut self, generation: &Generation, term: u64, commands: &[Bytes]) -> io::Result<Plan> {
+        let keys = self.shared.key_index.begin();
         let view = generation.view()?;
-        let base = Base { view: &view, lookup: RefCell::new(Lookup::new(&view)), heads: &self.shared.heads };
+        let base = Base { view: &view, lookup: RefCell::new(Lookup::new(&view)), heads: &self.shared.heads, keys };
         self.applying.begin();
         let plan = apply::apply(&base, self.shared.policies(), term, commands, &mut |name, succeeded| {
             self.applying.done(name, succeeded);
@@ -321,6 +327,21 @@ fn batch(
     Ok(batch)
 }
 
+impl Base<'_> {
+    fn scan_for(&self, detail: Detail, interval: &Interval, at: i64, visit: &mut Visit<'_>) -> io::Result<()> {
+        // Most transactions compare and read single keys in their newest version.
+        if let Interval::Key(key) = interval
+            && at >= self.revision()
+        {
+            if let Some(version) = self.newest(key)?.filter(|version| version.live.is_some()) {
+                let _ = visit(Row::of(key, &version));
+            }
+            return Ok(());
+        }
+        self.keys.scan(self.view, interval, at, detail, &|_| ControlFlow::Continue(()), visit)
+    }
+}
+
 impl Source for Base<'_> {
     fn revision(&self) -> i64 {
         self.view.revision()
@@ -354,16 +375,11 @@ impl Source for Base<'_> {
     }
 
     fn scan(&self, interval: &Interval, at: i64, visit: &mut Visit<'_>) -> io::Result<()> {
-        // Most transactions compare and read single keys in their newest version.
-        if let Interval::Key(key) = interval
-            && at >= self.revision()
-        {
-            if let Some(version) = self.newest(key)?.filter(|version| version.live.is_some()) {
-                let _ = visit(crate::mvcc::record::Row::of(key, &version));
-            }
-            return Ok(());
-        }
-        self.view.scan(interval, at, visit)
+        self.scan_for(Detail::Values, interval, at, visit)
+    }
+
+    fn scan_keys(&self, interval: &Interval, at: i64, visit: &mut Visit<'_>) -> io::Result<()> {
+        self.scan_for(Detail::Keys, interval, at, visit)
     }
 
     fn lease(&self, id: i64) -> io::Result<Option<LeaseRecord>> {

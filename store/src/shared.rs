@@ -26,6 +26,7 @@ use crate::corruption::Corruption;
 use crate::disk::{DiskState, Volume};
 use crate::engine::Engine;
 use crate::error::{OpenError, StoreError};
+use crate::key_index::KeyIndex;
 use crate::lease::LeaseTimes;
 use crate::lease_file::LeaseFile;
 use crate::limits;
@@ -36,7 +37,7 @@ use crate::mvcc::view::Source;
 use crate::options::StoreOptions;
 use crate::quota::Quotas;
 use crate::quota::rates::Rates;
-use crate::readers::Readers;
+use crate::readers::{Caches, Readers};
 use crate::top::Top;
 use crate::version::{CLUSTER_VERSION, VERSION};
 use crate::watch::{Revision, Watches};
@@ -75,6 +76,7 @@ pub(crate) struct Shared {
     pub top: Top,
     pub census: Census,
     pub cache: Arc<RangeCache>,
+    pub key_index: Arc<KeyIndex>,
     pub heads: Heads,
     pub passwords: Passwords,
     pub tokens: Tokens,
@@ -143,6 +145,7 @@ impl Shared {
             top: Top::default(),
             census: Census::new(),
             cache: RangeCache::new(),
+            key_index: KeyIndex::new(),
             heads: Heads::new(limits::HEAD_INDEX_BYTES),
             passwords: Passwords::new(options.bcrypt_cost),
             tokens: Tokens::new(&options.tokens),
@@ -227,6 +230,7 @@ impl Shared {
         self.top.reset();
         self.census.reset(view.revision());
         self.cache.open();
+        self.key_index.open(view.revision());
         self.leases.load(view.leases()?);
         self.cluster_info.load(view.alarms(), view.members()?, view.expected_voters()?);
         self.revision.store(view.revision(), Ordering::Release);
@@ -236,6 +240,11 @@ impl Shared {
         self.import.store(Arc::new(view.import()?)); // last, because it allows reads and lease expiry
         self.scrub.wake();
         Ok(())
+    }
+
+    /// Begins a read. Take its view after this call.
+    pub fn begin_read(&self) -> Caches {
+        Caches { ranges: self.cache.begin(), keys: self.key_index.begin() }
     }
 
     /// Records that `revision` is about to be written.
@@ -283,6 +292,7 @@ impl Shared {
     pub fn age_caches(&self) -> io::Result<()> {
         self.heads.age();
         self.cache.age();
+        self.key_index.age();
         self.watches.hub.age();
         let generation = self.engine.current();
         generation.age_blocks();

@@ -346,6 +346,39 @@ impl Source for Overlay<'_> {
     }
 
     fn scan(&self, interval: &Interval, at: i64, visit: &mut Visit<'_>) -> io::Result<()> {
+        self.scan_over(|base, visit| base.scan(interval, at, visit), interval, at, visit)
+    }
+
+    fn scan_keys(&self, interval: &Interval, at: i64, visit: &mut Visit<'_>) -> io::Result<()> {
+        self.scan_over(|base, visit| base.scan_keys(interval, at, visit), interval, at, visit)
+    }
+
+    fn lease(&self, id: i64) -> io::Result<Option<LeaseRecord>> {
+        match self.leases.get(&id) {
+            Some(lease) => Ok(*lease),
+            None => self.base.lease(id),
+        }
+    }
+
+    fn lease_keys(&self, id: i64) -> io::Result<Vec<Bytes>> {
+        let mut keys: BTreeMap<Bytes, bool> = self.base.lease_keys(id)?.into_iter().map(|key| (key, true)).collect();
+        for ((_, key), attached) in self.attached.range((id, Bytes::new())..).take_while(|((lease, _), _)| *lease == id)
+        {
+            keys.insert(key.clone(), *attached);
+        }
+        Ok(keys.into_iter().filter(|(_, attached)| *attached).map(|(key, _)| key).collect())
+    }
+}
+
+impl Overlay<'_> {
+    /// Visits the keys that `scan_base` finds in `interval`, with the planned changes.
+    fn scan_over(
+        &self,
+        scan_base: impl FnOnce(&dyn Source, &mut Visit<'_>) -> io::Result<()>,
+        interval: &Interval,
+        at: i64,
+        visit: &mut Visit<'_>,
+    ) -> io::Result<()> {
         if *interval == Interval::Empty {
             return Ok(());
         }
@@ -359,7 +392,7 @@ impl Source for Overlay<'_> {
             .filter_map(|(key, versions)| Some((key, versions.iter().rev().find(|version| version.modified <= at)?)))
             .peekable();
         let mut stopped = false;
-        self.base.scan(interval, at, &mut |row| {
+        scan_base(self.base, &mut |row| {
             while let Some((key, version)) = planned.next_if(|(key, _)| key.as_ref() <= row.key) {
                 if version.live.is_some() && visit(Row::of(key, version)).is_break() {
                     stopped = true;
@@ -383,24 +416,6 @@ impl Source for Overlay<'_> {
         Ok(())
     }
 
-    fn lease(&self, id: i64) -> io::Result<Option<LeaseRecord>> {
-        match self.leases.get(&id) {
-            Some(lease) => Ok(*lease),
-            None => self.base.lease(id),
-        }
-    }
-
-    fn lease_keys(&self, id: i64) -> io::Result<Vec<Bytes>> {
-        let mut keys: BTreeMap<Bytes, bool> = self.base.lease_keys(id)?.into_iter().map(|key| (key, true)).collect();
-        for ((_, key), attached) in self.attached.range((id, Bytes::new())..).take_while(|((lease, _), _)| *lease == id)
-        {
-            keys.insert(key.clone(), *attached);
-        }
-        Ok(keys.into_iter().filter(|(_, attached)| *attached).map(|(key, _)| key).collect())
-    }
-}
-
-impl Overlay<'_> {
     fn scan_key(&self, key: &Bytes, at: i64, visit: &mut Visit<'_>) -> io::Result<()> {
         let planned = self.keys.get(key).and_then(|versions| versions.iter().rev().find(|v| v.modified <= at));
         match planned {

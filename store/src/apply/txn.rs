@@ -120,19 +120,26 @@ fn choose(source: &dyn Source, request: &TxnRequest, taken: &mut Vec<bool>) -> i
 /// Whether every live key of the interval satisfies the comparison. An interval without keys counts as one missing key.
 fn holds(source: &dyn Source, compare: &Compare) -> io::Result<bool> {
     let interval = Interval::new(&compare.key, &compare.range_end);
+    let compares_values = CompareTarget::try_from(compare.target) == Ok(CompareTarget::Value);
+
     let mut found = false;
     let mut all = true;
-    source.scan(&interval, i64::MAX, &mut |row| {
+    let mut visit = |row: Row<'_>| {
         found = true;
         all = satisfies(compare, &row);
         if all { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-    })?;
+    };
+    if compares_values {
+        source.scan(&interval, i64::MAX, &mut visit)?;
+    } else {
+        source.scan_keys(&interval, i64::MAX, &mut visit)?;
+    }
     if found {
         return Ok(all);
     }
     // A missing key has revisions, version and lease 0, and no value to compare.
     let missing = Row { key: &[], modified: 0, sub: 0, live: false, created: 0, version: 0, lease: 0, value: &[] };
-    Ok(CompareTarget::try_from(compare.target) != Ok(CompareTarget::Value) && satisfies(compare, &missing))
+    Ok(!compares_values && satisfies(compare, &missing))
 }
 
 /// As in etcd, an unknown target compares as equal, and an unknown result is always satisfied.

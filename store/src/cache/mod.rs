@@ -22,9 +22,9 @@ use parking_lot::Mutex;
 use self::part::{Changed, Draft, Part};
 use crate::apply::Change;
 use crate::limits;
-use crate::mvcc::key::{Interval, Span};
+use crate::mvcc::key::{Interval, Span, successor};
 use crate::mvcc::record::Row;
-use crate::mvcc::view::{Source, Visit};
+use crate::mvcc::view::Visit;
 
 pub(crate) struct RangeCache {
     inner: Mutex<Inner>,
@@ -265,17 +265,27 @@ pub(crate) struct Session {
     epoch: Option<u64>,
 }
 
+/// Scans an interval at a revision in the view of a read.
+pub(crate) type ScanView<'a> = dyn Fn(&Interval, i64, &mut Visit<'_>) -> io::Result<()> + 'a;
+
 impl Session {
     /// Visits the live keys of `interval` at revision `at`, or now if that revision does not exist yet, in key order.
-    /// Keys that are not cached are read from `source`, the view of the read.
-    pub fn scan(&self, source: &dyn Source, interval: &Interval, at: i64, visit: &mut Visit<'_>) -> io::Result<()> {
+    /// Keys that are not cached are read from the view of the read, which is at `revision`.
+    pub fn scan(
+        &self,
+        scan_view: &ScanView<'_>,
+        revision: i64,
+        interval: &Interval,
+        at: i64,
+        visit: &mut Visit<'_>,
+    ) -> io::Result<()> {
         let Some(mut left) = Span::of(interval).filter(|_| self.epoch.is_some()) else {
-            return source.scan(interval, at, visit);
+            return scan_view(interval, at, visit);
         };
         // Parts may have changes that are newer than the view.
-        let at = at.min(source.revision());
+        let at = at.min(revision);
         // Only reads of the newest versions are cached.
-        let (sizes, newest) = (self.cache.sizes, at == source.revision());
+        let (sizes, newest) = (self.cache.sizes, at == revision);
         let mut draft = Draft::new(sizes);
         let mut flow = ControlFlow::Continue(());
         let mut last = None;
@@ -308,14 +318,14 @@ impl Session {
                 Some(Ok(part)) if part.since <= at => {
                     let _ = part.visit(&piece, at, &mut each);
                 }
-                _ => source.scan(&piece.interval(), at, &mut each)?,
+                _ => scan_view(&piece.interval(), at, &mut each)?,
             }
             match next {
                 Some(next) if left.to.as_ref() != Some(&next) => left.from = next,
                 _ => break,
             }
         }
-        let end = last.map(|key| Bytes::from([&key[..], &[0]].concat())).or(left.to);
+        let end = last.map(|key| successor(&key)).or(left.to);
         draft.end(end, at);
         self.learn(draft.parts, at);
         Ok(())

@@ -1,12 +1,12 @@
 //! The range cache compared with a model that remembers every revision.
 
-use std::cell::RefCell;
+use std::cell::Cell;
 
-use pintle_proto::store_v1::{Alarm, LeaseRecord};
 use proptest::prelude::*;
 
 use super::*;
 use crate::mvcc::record::Version;
+use crate::mvcc::view::Source;
 use crate::tests::history::{self, History};
 
 fn key(number: u8) -> Bytes {
@@ -23,52 +23,6 @@ const SMALL: Sizes = Sizes {
     recent: 12,
     recent_bytes: 2000,
 };
-
-/// The state at one revision, and the number of reads that reached it.
-struct View<'a> {
-    history: &'a History,
-    revision: i64,
-    scans: RefCell<usize>,
-}
-
-impl Source for View<'_> {
-    fn revision(&self) -> i64 {
-        self.revision
-    }
-
-    fn compacted(&self) -> i64 {
-        0
-    }
-
-    fn lease_stamp(&self) -> u64 {
-        0
-    }
-
-    fn key_count(&self) -> i64 {
-        self.history.key_count()
-    }
-
-    fn alarms(&self) -> &[Alarm] {
-        &[]
-    }
-
-    fn newest(&self, key: &[u8]) -> io::Result<Option<Version>> {
-        Ok(self.history.at(self.revision).get(key).cloned())
-    }
-
-    fn scan(&self, interval: &Interval, at: i64, visit: &mut Visit<'_>) -> io::Result<()> {
-        *self.scans.borrow_mut() += 1;
-        self.history.scan(interval, at.min(self.revision), visit)
-    }
-
-    fn lease(&self, _: i64) -> io::Result<Option<LeaseRecord>> {
-        Ok(None)
-    }
-
-    fn lease_keys(&self, _: i64) -> io::Result<Vec<Bytes>> {
-        Ok(Vec::new())
-    }
-}
 
 struct World {
     cache: Arc<RangeCache>,
@@ -109,14 +63,18 @@ impl World {
         at: i64,
         limit: usize,
     ) -> (Vec<(Bytes, i64, Bytes)>, usize) {
-        let view = View { history: &self.history, revision: read.1, scans: RefCell::default() };
+        let scans = Cell::new(0);
+        let scan_view = |interval: &Interval, at: i64, visit: &mut Visit<'_>| {
+            scans.set(scans.get() + 1);
+            self.history.scan(interval, at.min(read.1), visit)
+        };
         let mut rows = Vec::new();
-        let scanned = read.0.scan(&view, interval, at, &mut |row| {
+        let scanned = read.0.scan(&scan_view, read.1, interval, at, &mut |row| {
             rows.push((Bytes::copy_from_slice(row.key), row.modified, Bytes::copy_from_slice(row.value)));
             if rows.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
         scanned.expect("no error");
-        (rows, view.scans.into_inner())
+        (rows, scans.get())
     }
 
     fn truth(&self, interval: &Interval, at: i64, limit: usize) -> Vec<(Bytes, i64, Bytes)> {

@@ -22,6 +22,7 @@ use crate::census::Census;
 use crate::error::StoreError;
 use crate::mvcc::key::Interval;
 use crate::mvcc::pieces::{Draft, Pieces, RangeOutput, is_large};
+use crate::mvcc::record::Version;
 use crate::mvcc::view::Source;
 use crate::mvcc::{hash, range};
 use crate::readers::{LargeReadPermit, Reading};
@@ -138,8 +139,9 @@ impl Store {
         let generation = shared.engine.current();
         let view = generation.view().map_err(StoreError::storage)?;
         let version = view.newest(key).map_err(StoreError::storage)?;
-        if let (Some(missed), Some(version)) = (missed, &version) {
-            shared.heads.learn(missed, key, version);
+        if let Some(missed) = missed {
+            // Finding that a key is absent may pass over all its removed versions.
+            shared.heads.learn(missed, key, version.as_ref().unwrap_or(&Version::ABSENT));
         }
         Ok(RangeResponse { header: apply::header(view.revision()), ..range::of_one(request, version.as_ref()) })
     }
@@ -231,9 +233,9 @@ impl Store {
 
     /// Tries a read at once; `None` if it takes too long.
     fn read_briefly<T>(&self, read: &impl Fn(&Reading<'_>) -> Result<T, StoreError>) -> Result<Option<T>, StoreError> {
-        let session = self.shared().cache.begin();
+        let caches = self.shared().begin_read();
         let generation = self.shared().engine.current();
-        let found = whole(generation.view().map(|view| Reading::brief(view, session)), read)?;
+        let found = whole(generation.view().map(|view| Reading::brief(view, caches)), read)?;
         if found.is_some() {
             self.shared().readers.served_another();
         }
@@ -249,9 +251,9 @@ impl Store {
         loop {
             let shared = Arc::clone(self.shared());
             let run = move |turn| {
-                let session = shared.cache.begin();
+                let caches = shared.begin_read();
                 let generation = shared.engine.current();
-                let response = whole(generation.view().map(|view| Reading::long(view, session, turn)), &read);
+                let response = whole(generation.view().map(|view| Reading::long(view, caches, turn)), &read);
                 response.map(|response| (response, read))
             };
             let (response, again) = readers.run(flow, permit, &waiter_guard, run).await??;
@@ -290,7 +292,16 @@ fn read_range(view: &Reading<'_>, census: &Census, request: &RangeRequest) -> Re
 
 fn read_page(view: &Reading<'_>, _: &Census, request: &RangeRequest) -> Result<RangeResponse, StoreError> {
     let at = readable(view, request.revision)?;
-    let mut page = range::read_counted(view, request, at, &mut |_| Ok(Some(0))).map_err(StoreError::storage)?;
+    // One further key is enough to set `more`.
+    let mut count_one = |rest: &Interval| {
+        let mut count = 0;
+        view.scan_once(rest, at, &mut |_| {
+            count = 1;
+            ControlFlow::Break(())
+        })?;
+        Ok(Some(count))
+    };
+    let mut page = range::read_counted(view, request, at, &mut count_one).map_err(StoreError::storage)?;
     page.count = i64::try_from(page.kvs.len()).unwrap_or(i64::MAX);
     page.header = apply::header(view.revision());
     Ok(page)

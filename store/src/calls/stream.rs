@@ -3,21 +3,26 @@
 //! No snapshot is held between parts. Versions never change, so the revision is enough; compacting it ends the stream
 //! with an error.
 
+use std::io;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::Stream;
 use futures::stream::try_unfold;
 use pintle_proto::etcdserverpb::range_request::SortTarget;
 use pintle_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use pintle_proto::mvccpb::KeyValue;
 use prost::Message;
 
 use super::read::{Extent, readable};
 use crate::apply::header;
 use crate::auth::access;
+use crate::census::Census;
 use crate::error::StoreError;
 use crate::mvcc::key::Interval;
 use crate::mvcc::range;
+use crate::mvcc::record::Row;
 use crate::mvcc::view::Source;
 use crate::readers::Reading;
 use crate::store::Store;
@@ -32,10 +37,18 @@ struct Cursor {
     /// The next key to read.
     from: Bytes,
     returned: i64,
-    count: i64,
     /// Number of keys in the next part.
     keys: i64,
     done: bool,
+}
+
+/// Why the scan of a part ended.
+enum End {
+    /// The part is full. The next one begins at this key.
+    Part(Bytes),
+    /// The request's limit is reached. The keys of this interval are only counted.
+    Limit(Interval),
+    Range,
 }
 
 impl Store {
@@ -64,7 +77,6 @@ fn parts(store: Store, request: RangeRequest) -> impl Stream<Item = Result<Range
         at: request.revision,
         from: request.key.clone(),
         returned: 0,
-        count: 0,
         keys: if is_sorted(&request) { i64::MAX } else { limits::STREAM_FIRST_KEYS },
         done: false,
         request,
@@ -74,9 +86,10 @@ fn parts(store: Store, request: RangeRequest) -> impl Stream<Item = Result<Range
             return Ok(None);
         }
         let first = cursor.keys == limits::STREAM_FIRST_KEYS;
+        let shared = Arc::clone(store.shared());
         let read = move |view: &Reading<'_>| {
             let mut cursor = cursor.clone(); // an interrupted read starts again
-            let part = cursor.advance(view)?;
+            let part = cursor.advance(view, &shared.census)?;
             Ok((part, cursor))
         };
         // Parts after the first take longer than one turn.
@@ -92,32 +105,12 @@ fn parts(store: Store, request: RangeRequest) -> impl Stream<Item = Result<Range
 
 impl Cursor {
     /// Reads the next part. The last one also counts the keys beyond the limit.
-    fn advance(&mut self, view: &dyn Source) -> Result<RangeResponse, StoreError> {
+    fn advance(&mut self, view: &Reading<'_>, census: &Census) -> Result<RangeResponse, StoreError> {
         self.at = readable(view, self.at)?;
-        let limit = if self.request.limit > 0 { self.request.limit } else { i64::MAX };
-        let left = if self.request.count_only { 0 } else { limit - self.returned };
-        let (mut kvs, mut bytes, mut next) = (Vec::new(), 0usize, None);
-        view.scan(&self.rest(), self.at, &mut |row| {
-            let taken = i64::try_from(kvs.len()).unwrap_or(i64::MAX);
-            if taken < left {
-                if taken >= self.keys || bytes >= limits::STREAM_CHUNK_BYTES {
-                    next = Some(Bytes::copy_from_slice(row.key));
-                    return ControlFlow::Break(());
-                }
-                let mut kv = row.to_kv();
-                if self.request.keys_only && !is_sorted(&self.request) {
-                    kv.value.clear();
-                }
-                bytes += kv.encoded_len();
-                kvs.push(kv);
-            }
-            self.count += 1;
-            ControlFlow::Continue(())
-        })
-        .map_err(StoreError::storage)?;
+        let (mut kvs, end) = self.read_part(view).map_err(StoreError::storage)?;
         self.returned += i64::try_from(kvs.len()).unwrap_or(0);
         if is_sorted(&self.request) {
-            if next.is_some() {
+            if matches!(end, End::Part(_)) {
                 let reason = "the range is too large to be sorted in a stream; use Range".to_owned();
                 return Err(StoreError::Refused { reason });
             }
@@ -125,17 +118,54 @@ impl Cursor {
             kvs.iter_mut().filter(|_| self.request.keys_only).for_each(|kv| kv.value.clear());
         }
         self.keys = self.keys.saturating_mul(4).min(limits::STREAM_CHUNK_KEYS);
-        match next {
-            Some(from) => {
+
+        let beyond = match end {
+            End::Part(from) => {
                 self.from = from;
-                Ok(RangeResponse { kvs, ..RangeResponse::default() })
+                return Ok(RangeResponse { kvs, ..RangeResponse::default() });
             }
-            None => {
-                self.done = true;
-                let more = !self.request.count_only && self.count > self.returned;
-                Ok(RangeResponse { header: header(view.revision()), kvs, more, count: self.count })
+            End::Limit(rest) => {
+                let mut counted = |rest: &Interval| census.count(view, &|| view.is_interrupted(), rest, self.at);
+                range::count(view, &rest, self.at, &mut counted).map_err(StoreError::storage)?
             }
+            End::Range => 0,
+        };
+        self.done = true;
+        let more = !self.request.count_only && beyond > 0;
+        Ok(RangeResponse { header: header(view.revision()), kvs, more, count: self.returned + beyond })
+    }
+
+    fn read_part(&self, view: &dyn Source) -> io::Result<(Vec<KeyValue>, End)> {
+        let rest = self.rest();
+        if self.request.count_only {
+            return Ok((Vec::new(), End::Limit(rest)));
         }
+
+        let needs_values = !self.request.keys_only || self.request.sort_target() == SortTarget::Value;
+        let mut kvs = Vec::new();
+        let mut bytes = 0;
+        let mut end = End::Range;
+        let mut visit = |row: Row<'_>| {
+            if kvs.len() as i64 >= self.keys || bytes >= limits::STREAM_CHUNK_BYTES {
+                end = End::Part(Bytes::copy_from_slice(row.key));
+                return ControlFlow::Break(());
+            }
+
+            let kv = if needs_values { row.to_kv() } else { Row { value: &[], ..row }.to_kv() };
+            bytes += kv.encoded_len();
+            kvs.push(kv);
+            if self.returned + kvs.len() as i64 == self.request.limit {
+                end = End::Limit(rest.after(row.key));
+                return ControlFlow::Break(());
+            }
+            ControlFlow::Continue(())
+        };
+        if needs_values {
+            view.scan(&rest, self.at, &mut visit)?;
+        } else {
+            view.scan_keys(&rest, self.at, &mut visit)?;
+        }
+        Ok((kvs, end))
     }
 
     fn rest(&self) -> Interval {

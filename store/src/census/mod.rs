@@ -188,7 +188,7 @@ impl Census {
 
 fn keys_of(source: &dyn Source, span: &Span, at: i64) -> io::Result<i64> {
     let mut count = 0;
-    source.scan(&span.interval(), at, &mut |_| {
+    source.scan_keys(&span.interval(), at, &mut |_| {
         count += 1;
         ControlFlow::Continue(())
     })?;

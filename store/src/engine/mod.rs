@@ -63,6 +63,8 @@ const REVISION_BYTES: usize = 8;
 const SETTLED_SECONDS: &str = "600";
 /// Number of recent tables that are merged with the older ones. Each checkpoint adds two, mostly small ones.
 const RECENT_TABLES: i32 = 8;
+/// A table of leases is compacted if half of this many adjacent rows are tombstones.
+const DELETIONS_WINDOW: usize = 1024;
 
 /// Sizes of the state database.
 #[derive(Clone, Debug)]
@@ -478,6 +480,11 @@ fn families(options: &Options) -> [ColumnFamilyDescriptor; 4] {
         let mut family = options.clone();
         if name == KV {
             find_keys_by_filter(&mut family);
+        }
+        if name == LEASE {
+            // Detached keys leave tombstones, which every listing of their lease's keys would pass over. The family is
+            // small, so compacting it early costs little.
+            family.add_compact_on_deletion_collector_factory(DELETIONS_WINDOW, DELETIONS_WINDOW / 2, 0.0);
         }
         ColumnFamilyDescriptor::new(name, family)
     })

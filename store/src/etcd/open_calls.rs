@@ -39,7 +39,8 @@ pub(super) fn serve(
         Either::Left(futures::future::ok::<_, Infallible>(refusal(is_grpc)))
     } else {
         let messages = is_grpc.then(Tally::default);
-        let request = request.map(|body| Body::new(RequestBody { body, call: Arc::clone(&call), messages, charged: 0 }));
+        let request =
+            request.map(|body| Body::new(RequestBody { body, call: Arc::clone(&call), messages, charged: 0 }));
         Either::Right(service.oneshot(request))
     };
     response.map(move |Ok(response): Result<Response<Body>, Infallible>| charged(response, call, version))

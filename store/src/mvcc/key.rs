@@ -127,6 +127,16 @@ impl Interval {
         before(first, other) && before(second, self)
     }
 
+    /// The part of the interval after `key`, which lies in it.
+    pub(crate) fn after(&self, key: &[u8]) -> Self {
+        let start = successor(key);
+        match self {
+            Self::Range(_, end) if start < *end => Self::Range(start, end.clone()),
+            Self::From(_) => Self::From(start),
+            Self::Key(_) | Self::Range(..) | Self::Empty => Self::Empty,
+        }
+    }
+
     pub(crate) fn start(&self) -> Option<&Bytes> {
         match self {
             Self::Key(key) | Self::Range(key, _) | Self::From(key) => Some(key),
@@ -188,6 +198,11 @@ impl Span {
         };
         Self { from: (&self.from).max(&other.from).clone(), to }
     }
+}
+
+/// The first key after `key`.
+pub(crate) fn successor(key: &[u8]) -> Bytes {
+    [key, &[0]].concat().into()
 }
 
 /// The end of the range that holds exactly the keys with `prefix`; one zero byte if the range has no end.

@@ -4,6 +4,7 @@
 //! column family orders versions by key, for ranges; `rev` orders the same changes by revision, for watches. Nothing
 //! here changes the state, except that the scrub removes versions that can no longer be read.
 
+mod digests;
 pub(crate) mod hash;
 pub(crate) mod head;
 pub mod key;
@@ -13,4 +14,5 @@ pub(crate) mod range;
 pub(crate) mod record;
 mod removal;
 pub(crate) mod scrub;
+mod tombstones;
 pub(crate) mod view;

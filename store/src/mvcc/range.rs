@@ -2,6 +2,8 @@
 //!
 //! Behaviour kept for compatibility: `count` ignores limit and filters. Sorting by another target than the key without
 //! a direction sorts only the first `limit + 1` keys. Filters and directions read the whole interval first.
+//!
+//! Values are read only for keys that may be returned.
 
 use std::cmp::Ordering;
 use std::io;
@@ -32,16 +34,61 @@ pub(crate) fn read_within(
     at: i64,
     most: usize,
 ) -> io::Result<Option<RangeResponse>> {
+    select(source, request, at, &mut |_| Ok(None), most)
+}
+
+fn select(
+    source: &dyn Source,
+    request: &RangeRequest,
+    at: i64,
+    counted: &mut Count<'_>,
+    most: usize,
+) -> io::Result<Option<RangeResponse>> {
     let mut selection = Selection::new(request);
-    let count = take(source, request, at, &mut |_| Ok(None), &mut |row| {
+    let count = take(source, request, at, counted, &mut |row| {
         selection.push(row);
         if selection.fits(most) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
-
     if !selection.fits(most) {
         return Ok(None);
     }
-    Ok(Some(selection.into_response(count)))
+
+    let mut response = selection.into_response(count);
+    if values(request) == Values::LookedUp {
+        let mut bytes = memory_of(&response.kvs);
+        for kv in &mut response.kvs {
+            source.scan(&Interval::Key(kv.key.clone()), at, &mut |row| {
+                kv.value = Bytes::copy_from_slice(row.value);
+                ControlFlow::Continue(())
+            })?;
+            bytes += kv.value.len();
+            if bytes > most {
+                return Ok(None);
+            }
+        }
+    }
+    Ok(Some(response))
+}
+
+/// How a request gets its values.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Values {
+    Unwanted,
+    Scanned,
+    /// Few of many keys are returned, as in a lock's search for its owner.
+    LookedUp,
+}
+
+fn values(request: &RangeRequest) -> Values {
+    if request.sort_target() == SortTarget::Value {
+        return Values::Scanned;
+    }
+    if request.keys_only {
+        return Values::Unwanted;
+    }
+
+    let chooses_few = (1..=limits::SORTED_LOOKUPS).contains(&request.limit) && rows_to_take(request).is_none();
+    if chooses_few && !request.range_end.is_empty() { Values::LookedUp } else { Values::Scanned }
 }
 
 /// The bytes that these keys take in memory.
@@ -71,18 +118,15 @@ pub(crate) fn read_counted(
     at: i64,
     counted: &mut Count<'_>,
 ) -> io::Result<RangeResponse> {
-    let mut selection = Selection::new(request);
-    let count = take(source, request, at, counted, &mut |row| {
-        selection.push(row);
-        ControlFlow::Continue(())
-    })?;
-    Ok(selection.into_response(count))
+    let response = select(source, request, at, counted, usize::MAX)?;
+    Ok(response.expect("no response exceeds the address space"))
 }
 
 /// The keys of a response. They are filtered, sorted and limited while they are read, so that memory grows with the
 /// response and not with the interval.
 struct Selection<'a> {
     request: &'a RangeRequest,
+    keeps_values: bool,
     limit: usize,
     kvs: Vec<KeyValue>,
     /// [`memory_of`] `kvs`.
@@ -93,7 +137,8 @@ struct Selection<'a> {
 impl<'a> Selection<'a> {
     fn new(request: &'a RangeRequest) -> Self {
         let limit = usize::try_from(request.limit).ok().filter(|&limit| limit > 0).unwrap_or(usize::MAX);
-        Self { request, limit, kvs: Vec::new(), bytes: 0, more: false }
+        let keeps_values = values(request) == Values::Scanned;
+        Self { request, keeps_values, limit, kvs: Vec::new(), bytes: 0, more: false }
     }
 
     /// Adds the next row in key order.
@@ -101,7 +146,7 @@ impl<'a> Selection<'a> {
         if !passes(&row, self.request) {
             return;
         }
-        if self.request.keys_only && self.request.sort_target() != SortTarget::Value {
+        if !self.keeps_values {
             row.value = &[];
         }
 
@@ -139,13 +184,19 @@ impl<'a> Selection<'a> {
             // `clear` would keep the allocation.
             self.kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());
         }
-        RangeResponse { header: None, kvs: self.kvs, more: self.more, count }
+        let more = self.more || (is_plain(self.request) && has_more(self.request, count));
+        RangeResponse { header: None, kvs: self.kvs, more, count }
     }
 }
 
-/// Whether the response is exactly the rows as they are read: no sorting and no filters.
+/// Whether the response is exactly the rows as they are read: in ascending key order, and without filters.
 pub(crate) fn is_plain(request: &RangeRequest) -> bool {
-    request.sort_order() == SortOrder::None && request.sort_target() == SortTarget::Key && !has_filters(request)
+    request.sort_order() != SortOrder::Descend && request.sort_target() == SortTarget::Key && !has_filters(request)
+}
+
+/// Whether a plain request leaves out some of `count` keys.
+fn has_more(request: &RangeRequest, count: i64) -> bool {
+    !request.count_only && request.limit > 0 && count > request.limit
 }
 
 /// Reads a plain request at revision `at` into a response that already has its header.
@@ -156,16 +207,11 @@ pub(crate) fn encode(
     counted: &mut Count<'_>,
     mut draft: Draft,
 ) -> io::Result<Pieces> {
-    let limit = usize::try_from(request.limit).ok().filter(|&limit| limit > 0);
-    let mut read = 0;
     let count = take(source, request, at, counted, &mut |row| {
-        read += 1;
-        if limit.is_none_or(|limit| read <= limit) {
-            draft.push(&if request.keys_only { Row { value: &[], ..row } } else { row });
-        }
+        draft.push(&if request.keys_only { Row { value: &[], ..row } } else { row });
         ControlFlow::Continue(())
     })?;
-    Ok(draft.finish(limit.is_some_and(|limit| read > limit), count))
+    Ok(draft.finish(has_more(request, count), count))
 }
 
 /// Visits the rows to return, and returns the number of all rows, unless `each` stops the scan.
@@ -177,41 +223,53 @@ fn take(
     each: &mut dyn FnMut(Row<'_>) -> ControlFlow<()>,
 ) -> io::Result<i64> {
     let interval = Interval::new(&request.key, &request.range_end);
-    let take = rows_to_take(request);
-    let (mut taken, mut beyond) = (0, false);
-    source.scan(&interval, at, &mut |row| {
-        if take.is_some_and(|take| taken >= take) {
-            beyond = true;
+    if request.count_only {
+        return count(source, &interval, at, counted);
+    }
+
+    let wanted = rows_to_take(request);
+    let mut taken = 0;
+    let mut rest = Interval::Empty;
+    let mut visit = |row: Row<'_>| {
+        taken += 1;
+        each(row)?;
+        if Some(taken) == wanted {
+            rest = interval.after(row.key);
             return ControlFlow::Break(());
         }
-        taken += 1;
-        each(row)
-    })?;
-    if !beyond {
-        return Ok(i64::try_from(taken).unwrap_or(i64::MAX));
+        ControlFlow::Continue(())
+    };
+    match values(request) {
+        Values::Scanned => source.scan(&interval, at, &mut visit)?,
+        Values::Unwanted | Values::LookedUp => source.scan_keys(&interval, at, &mut visit)?,
     }
-    match counted(&interval)? {
-        Some(count) => Ok(count),
-        None => count_all(source, &interval, at),
-    }
+    Ok(taken + count(source, &rest, at, counted)?)
 }
 
-fn count_all(source: &dyn Source, interval: &Interval, at: i64) -> io::Result<i64> {
+/// The number of keys in `interval` at revision `at`.
+pub(crate) fn count(source: &dyn Source, interval: &Interval, at: i64, counted: &mut Count<'_>) -> io::Result<i64> {
+    if let Some(count) = counted(interval)? {
+        return Ok(count);
+    }
+
     let mut count = 0;
-    source.scan(interval, at, &mut |_| {
+    source.scan_keys(interval, at, &mut |_| {
         count += 1;
         ControlFlow::Continue(())
     })?;
     Ok(count)
 }
 
-/// Number of rows to read. One more than the limit shows whether there are more.
-fn rows_to_take(request: &RangeRequest) -> Option<usize> {
-    if request.count_only {
-        return Some(0);
+/// Number of rows to read; `None` for all.
+fn rows_to_take(request: &RangeRequest) -> Option<i64> {
+    if request.limit <= 0 {
+        return None;
     }
-    let everything = request.sort_order() != SortOrder::None || has_filters(request);
-    usize::try_from(request.limit).ok().filter(|&limit| limit > 0 && !everything).map(|limit| limit.saturating_add(1))
+    if is_plain(request) {
+        return Some(request.limit);
+    }
+    let reads_everything = request.sort_order() != SortOrder::None || has_filters(request);
+    (!reads_everything).then(|| request.limit.saturating_add(1))
 }
 
 pub(crate) fn has_filters(request: &RangeRequest) -> bool {

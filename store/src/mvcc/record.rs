@@ -35,6 +35,9 @@ pub(crate) struct Live {
 }
 
 impl Version {
+    /// Stands for a key that has no version.
+    pub const ABSENT: Self = Self { modified: 0, sub: 0, live: None };
+
     pub fn to_kv(&self, key: Bytes) -> Option<KeyValue> {
         self.live.as_ref().map(|live| KeyValue {
             key,

@@ -9,9 +9,10 @@ use bytes::Bytes;
 use pintle_proto::store_v1::{Alarm, LeaseRecord, MemberAttributes, StateRecord};
 use rocksdb::{DB, DBRawIteratorWithThreadMode, ErrorKind, PrefixRange, ReadOptions, SnapshotWithThreadMode};
 
-use super::key::{self, Interval};
+use super::key::{self, Interval, Span};
 use super::lookup::Lookup;
 use super::record::{Row, Version, corrupt, decode_checked};
+use super::tombstones::TombstoneCounter;
 use crate::engine::{EXPECTED_PREFIX, Generation, KV, LEASE, MEMBER_PREFIX, META, REV, STATE_KEY, read_state};
 
 /// Steps tried before a seek. The target is usually in the same block, where a step is ten times cheaper.
@@ -19,6 +20,9 @@ const STEPS_BEFORE_SEEK: usize = 8;
 
 /// Called for each row; says whether to go on.
 pub(crate) type Visit<'a> = dyn FnMut(Row<'_>) -> ControlFlow<()> + 'a;
+
+/// Like [`Visit`], also for deleted keys, and with the number of dead rows that the scan has passed over so far.
+pub(crate) type VisitAll<'a> = dyn FnMut(Row<'_>, u64) -> ControlFlow<()> + 'a;
 
 /// A readable state: the stored one, or the one that a plan leads to.
 pub(crate) trait Source {
@@ -35,9 +39,13 @@ pub(crate) trait Source {
     fn newest(&self, key: &[u8]) -> io::Result<Option<Version>>;
     /// Visits the live keys of `interval` at revision `at`, in key order.
     fn scan(&self, interval: &Interval, at: i64, visit: &mut Visit<'_>) -> io::Result<()>;
-    /// Like [`Self::scan`], for rows that no client requested, which are not worth caching.
-    fn scan_once(&self, interval: &Interval, at: i64, visit: &mut Visit<'_>) -> io::Result<()> {
+    /// Like [`Self::scan`], but rows may lack their value and sub-revision.
+    fn scan_keys(&self, interval: &Interval, at: i64, visit: &mut Visit<'_>) -> io::Result<()> {
         self.scan(interval, at, visit)
+    }
+    /// Like [`Self::scan_keys`], for rows that no client requested, which are not worth caching.
+    fn scan_once(&self, interval: &Interval, at: i64, visit: &mut Visit<'_>) -> io::Result<()> {
+        self.scan_keys(interval, at, visit)
     }
     fn lease(&self, id: i64) -> io::Result<Option<LeaseRecord>>;
     /// The keys attached to a lease, in order.
@@ -192,10 +200,9 @@ impl<'a> View<'a> {
 
     /// Rows of the meta family whose keys begin with `prefix`.
     pub fn meta_rows(&self, prefix: &[u8]) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
-        let mut iterator = self.snapshot.raw_iterator_cf(self.generation.family(META)?);
-        iterator.seek(prefix);
+        let mut iterator = self.with_prefix(META, prefix, ReadOptions::default())?;
         let mut rows = Vec::new();
-        while let Some((raw, value)) = iterator.item().filter(|(raw, _)| raw.starts_with(prefix)) {
+        while let Some((raw, value)) = iterator.item() {
             rows.push((raw.to_vec(), value.to_vec()));
             iterator.next();
         }
@@ -205,8 +212,7 @@ impl<'a> View<'a> {
 
     /// All leases, ordered by the bytes of their ids.
     pub fn leases(&self) -> io::Result<Vec<(i64, LeaseRecord)>> {
-        let mut iterator = self.snapshot.raw_iterator_cf(self.generation.family(LEASE)?);
-        iterator.seek([LEASE_RECORD]);
+        let mut iterator = self.with_prefix(LEASE, &[LEASE_RECORD], ReadOptions::default())?;
         let mut found = Vec::new();
         while let Some((raw, value)) = iterator.item() {
             let Some(id) = parse_lease(raw) else { break };
@@ -217,28 +223,73 @@ impl<'a> View<'a> {
         Ok(found)
     }
 
-    /// Visits each key from the iterator's position on, in its version at revision `at`, if it lived then.
-    fn walk_keys(&self, iterator: &mut RawIterator<'_>, at: i64, visit: &mut Visit<'_>) -> io::Result<()> {
+    /// Visits each key of `span` in its version at revision `at`, which may be a tombstone. Returns the number of dead
+    /// rows that it passed over: deleted keys, and removed versions that RocksDB has not dropped yet.
+    pub fn walk(&self, span: &Span, at: i64, visit: &mut VisitAll<'_>) -> io::Result<u64> {
+        let lower = key::prefix(&span.from);
+        let mut options = self.passing_options();
+        options.set_total_order_seek(true);
+        let mut iterator = self.iterator(options, &lower, span.to.as_deref().map(key::prefix))?;
+
+        let removed = TombstoneCounter::start();
+        let mut deleted = 0;
         let mut key = Vec::new();
         let mut prefix = Vec::new();
+        iterator.seek(&lower);
         while let Some((raw, value)) = iterator.item() {
             let modified = key::parse_version(raw, &mut key).ok_or_else(|| corrupt("version key"))?;
             prefix.clear();
             prefix.extend_from_slice(key::prefix_of(raw));
             if modified > at {
                 self.pass()?;
-                skip_to(iterator, &prefix, at);
+                skip_to(&mut iterator, &prefix, at);
                 continue;
             }
+
             let row = Row::parse(&key, modified, value)?;
-            match row.live {
-                true if visit(row).is_break() => return Ok(()),
-                true => (),
-                false => self.pass()?,
+            if !row.live {
+                self.pass()?;
+                deleted += 1;
             }
-            skip_key(iterator, &prefix);
+            if visit(row, deleted + removed.count()).is_break() {
+                break;
+            }
+            skip_key(&mut iterator, &prefix);
         }
-        Ok(())
+        self.check_status(&iterator)?;
+        Ok(deleted + removed.count())
+    }
+
+    /// Options that apply the limit of [`Self::passing_few`] to RocksDB's own tombstones.
+    fn passing_options(&self) -> ReadOptions {
+        let mut options = ReadOptions::default();
+        // RocksDB takes 0 for no limit.
+        options.set_max_skippable_internal_keys(self.passes.get().max(1));
+        options
+    }
+
+    fn check_status(&self, iterator: &RawIterator<'_>) -> io::Result<()> {
+        match iterator.status() {
+            Ok(()) => Ok(()),
+            Err(error) if error.kind() == ErrorKind::Incomplete => {
+                self.passes.set(0);
+                Err(io::ErrorKind::Interrupted.into())
+            }
+            Err(error) => Err(io::Error::other(error)),
+        }
+    }
+
+    /// An iterator over the rows of `family` whose keys begin with `prefix`.
+    fn with_prefix(
+        &self,
+        family: &'static str,
+        prefix: &[u8],
+        mut options: ReadOptions,
+    ) -> io::Result<RawIterator<'_>> {
+        options.set_iterate_range(PrefixRange(prefix));
+        let mut iterator = self.snapshot.raw_iterator_cf_opt(self.generation.family(family)?, options);
+        iterator.seek(prefix);
+        Ok(iterator)
     }
 }
 
@@ -268,23 +319,15 @@ impl Source for View<'_> {
     }
 
     fn scan(&self, interval: &Interval, at: i64, visit: &mut Visit<'_>) -> io::Result<()> {
-        let (lower, upper) = match interval {
-            Interval::Empty => return Ok(()),
-            Interval::Key(key) => {
-                if let Some(version) = self.version_at(key, at)?
-                    && version.live.is_some()
-                {
-                    let _ = visit(Row::of(key, &version));
-                }
-                return Ok(());
-            }
-            Interval::Range(start, end) => (key::prefix(start), Some(key::prefix(end))),
-            Interval::From(start) => (key::prefix(start), None),
-        };
-        let mut iterator = self.versions(&lower, upper)?;
-        iterator.seek(&lower);
-        self.walk_keys(&mut iterator, at, visit)?;
-        iterator.status().map_err(io::Error::other)
+        if let Interval::Key(key) = interval
+            && let Some(version) = self.version_at(key, at)?
+            && version.live.is_some()
+        {
+            let _ = visit(Row::of(key, &version));
+        }
+        let Some(span) = Span::of(interval) else { return Ok(()) };
+        self.walk(&span, at, &mut |row, _| if row.live { visit(row) } else { ControlFlow::Continue(()) })?;
+        Ok(())
     }
 
     fn lease(&self, id: i64) -> io::Result<Option<LeaseRecord>> {
@@ -295,12 +338,7 @@ impl Source for View<'_> {
 
     fn lease_keys(&self, id: i64) -> io::Result<Vec<Bytes>> {
         let prefix = attachment_key(id, &[]);
-        let mut options = ReadOptions::default();
-        options.set_iterate_range(PrefixRange(prefix.as_slice()));
-        // Detached keys leave tombstones, which only RocksDB sees. It takes 0 for no limit.
-        options.set_max_skippable_internal_keys(self.passes.get().max(1));
-        let mut iterator = self.snapshot.raw_iterator_cf_opt(self.generation.family(LEASE)?, options);
-        iterator.seek(&prefix);
+        let mut iterator = self.with_prefix(LEASE, &prefix, self.passing_options())?;
 
         let mut keys = Vec::new();
         while let Some(key) = iterator.key().and_then(|raw| raw.strip_prefix(prefix.as_slice())) {
@@ -308,14 +346,8 @@ impl Source for View<'_> {
             keys.push(Bytes::copy_from_slice(key));
             iterator.next();
         }
-        match iterator.status() {
-            Ok(()) => Ok(keys),
-            Err(error) if error.kind() == ErrorKind::Incomplete => {
-                self.passes.set(0);
-                Err(io::ErrorKind::Interrupted.into())
-            }
-            Err(error) => Err(io::Error::other(error)),
-        }
+        self.check_status(&iterator)?;
+        Ok(keys)
     }
 }
 

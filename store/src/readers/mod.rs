@@ -37,7 +37,7 @@ use pintle_base::priority::CoreTime;
 use tokio::sync::oneshot;
 
 use self::pool::Pool;
-pub(crate) use self::reading::Reading;
+pub(crate) use self::reading::{Caches, Reading};
 use self::stopwatch::Stopwatch;
 use crate::error::StoreError;
 use crate::limits;

@@ -9,18 +9,24 @@ use pintle_proto::store_v1::{Alarm, LeaseRecord};
 
 use super::Turn;
 use super::stopwatch::Stopwatch;
-use crate::cache::Session;
-use crate::limits;
+use crate::key_index::Detail;
 use crate::mvcc::key::Interval;
 use crate::mvcc::record::{Row, Version};
 use crate::mvcc::view::{Source, View, Visit};
+use crate::{cache, key_index, limits};
 
 /// The stored state as a read sees it. Every visited row is charged.
 pub(crate) struct Reading<'a> {
     view: View<'a>,
-    cache: Option<Session>,
+    caches: Option<Caches>,
     account: Account,
     interrupted: Cell<bool>,
+}
+
+/// The sessions of a read with the caches. They must begin before its view is taken.
+pub(crate) struct Caches {
+    pub ranges: cache::Session,
+    pub keys: key_index::Session,
 }
 
 /// The rule by which a read may continue.
@@ -37,19 +43,19 @@ enum Account {
 
 impl<'a> Reading<'a> {
     pub fn short(view: View<'a>) -> Self {
-        Self { view, cache: None, account: Account::Free, interrupted: Cell::new(false) }
+        Self { view, caches: None, account: Account::Free, interrupted: Cell::new(false) }
     }
 
-    /// For a read that may be short. The cache's session must begin before the view is taken.
-    pub fn brief(view: View<'a>, cache: Session) -> Self {
+    /// For a read that may be short.
+    pub fn brief(view: View<'a>, caches: Caches) -> Self {
         let account = Account::Brief { left: Cell::new(limits::BRIEF_BYTES), stopwatch: Stopwatch::start() };
         let view = view.passing_few(limits::BRIEF_PASSED);
-        Self { view, cache: Some(cache), account, interrupted: Cell::new(false) }
+        Self { view, caches: Some(caches), account, interrupted: Cell::new(false) }
     }
 
-    /// For a read that holds a turn. The cache's session must begin before the view is taken.
-    pub fn long(view: View<'a>, cache: Session, turn: Turn) -> Self {
-        Self { view, cache: Some(cache), account: Account::Turn(RefCell::new(turn)), interrupted: Cell::new(false) }
+    /// For a read that holds a turn.
+    pub fn long(view: View<'a>, caches: Caches, turn: Turn) -> Self {
+        Self { view, caches: Some(caches), account: Account::Turn(RefCell::new(turn)), interrupted: Cell::new(false) }
     }
 
     pub fn view(&self) -> &View<'a> {
@@ -76,6 +82,14 @@ impl<'a> Reading<'a> {
         let bytes = row.key.len() + row.value.len();
         visit(row)?;
         self.spend(bytes)
+    }
+
+    /// Scans the view, through the key index if the read has one.
+    fn scan_view(&self, detail: Detail, interval: &Interval, at: i64, visit: &mut Visit<'_>) -> io::Result<()> {
+        match &self.caches {
+            Some(caches) => caches.keys.scan(&self.view, interval, at, detail, &|bytes| self.spend(bytes), visit),
+            None => self.view.scan(interval, at, visit),
+        }
     }
 
     /// Whether the read was stopped and has to start again.
@@ -110,14 +124,20 @@ impl Source for Reading<'_> {
     }
 
     fn scan(&self, interval: &Interval, at: i64, visit: &mut Visit<'_>) -> io::Result<()> {
-        match &self.cache {
-            Some(cache) => cache.scan(&self.view, interval, at, &mut |row| self.charged(row, visit)),
-            None => self.scan_once(interval, at, visit),
-        }
+        let mut charged = |row: Row<'_>| self.charged(row, visit);
+        let Some(caches) = &self.caches else { return self.view.scan(interval, at, &mut charged) };
+
+        let scan_view =
+            |piece: &Interval, at: i64, visit: &mut Visit<'_>| self.scan_view(Detail::Values, piece, at, visit);
+        caches.ranges.scan(&scan_view, self.revision(), interval, at, &mut charged)
+    }
+
+    fn scan_keys(&self, interval: &Interval, at: i64, visit: &mut Visit<'_>) -> io::Result<()> {
+        self.scan_view(Detail::Keys, interval, at, &mut |row| self.charged(row, visit))
     }
 
     fn scan_once(&self, interval: &Interval, at: i64, visit: &mut Visit<'_>) -> io::Result<()> {
-        self.view.scan(interval, at, &mut |row| self.charged(row, visit))
+        self.scan_view(Detail::KeysOnce, interval, at, &mut |row| self.charged(row, visit))
     }
 
     fn lease(&self, id: i64) -> io::Result<Option<LeaseRecord>> {

@@ -12,6 +12,7 @@ mod leases;
 pub(crate) mod local;
 mod model;
 mod quota;
+mod read_cost;
 mod reads;
 mod recipes;
 mod replicated;

@@ -8,7 +8,7 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
         "raft",
         "arrivals fatal machine metrics samples thread
          core limits
-         backlog codec integrity liveness pipeline recent status timing wire
+         backlog codec integrity lease liveness pipeline recent status timing wire
          mark snapshot
          apply log
          identity
@@ -34,7 +34,7 @@ pub const MODULE_LAYERS: &[(&str, &str)] = &[
          mvcc::key mvcc::record engine mvcc
          auth check import lease_file planted quota
          apply audit call_memory
-         cache census corruption options top watch
+         cache census corruption key_index options top watch
          readers
          shared
          machine
