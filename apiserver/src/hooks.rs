@@ -80,7 +80,13 @@ impl Streams for Closed {
 }
 
 impl webhook::Services for Closed {
-    fn connect<'a>(&'a self, _: &'a str, name: &'a str, _: u16) -> BoxFuture<'a, Result<Box<dyn Connection>, String>> {
+    fn connect<'a>(
+        &'a self,
+        _: &'a UserInfo,
+        _: &'a str,
+        name: &'a str,
+        _: u16,
+    ) -> BoxFuture<'a, Result<Box<dyn Connection>, String>> {
         Box::pin(async move { Err(format!("no endpoints available for service {name:?}")) })
     }
 }

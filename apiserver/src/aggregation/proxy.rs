@@ -30,7 +30,7 @@ pub(crate) async fn serve(webhooks: &Client, route: &Route, user: &UserInfo, req
         Err(why) => return plain(StatusCode::INTERNAL_SERVER_ERROR, why),
         Ok(target) => target,
     };
-    let connection = match webhooks.dial(target, limits::DIAL_TIMEOUT).await {
+    let connection = match webhooks.dial(user, target, limits::DIAL_TIMEOUT).await {
         Ok(connection) => connection,
         Err(why) => {
             tracing::info!(name = route.name, why, "aggregated API server cannot be reached");

@@ -46,7 +46,13 @@ type Answering = fn(http::Request<Incoming>) -> BoxFuture<'static, http::Respons
 struct Names(Mutex<HashMap<String, SocketAddr>>);
 
 impl webhook::Services for Names {
-    fn connect<'a>(&'a self, _: &'a str, name: &'a str, _: u16) -> BoxFuture<'a, Result<Box<dyn Connection>, String>> {
+    fn connect<'a>(
+        &'a self,
+        _: &'a crate::types::UserInfo,
+        _: &'a str,
+        name: &'a str,
+        _: u16,
+    ) -> BoxFuture<'a, Result<Box<dyn Connection>, String>> {
         Box::pin(async move {
             let address = self.0.lock().get(name).copied();
             let address = address.ok_or_else(|| format!("no endpoints available for service {name:?}"))?;

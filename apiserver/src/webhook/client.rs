@@ -17,6 +17,7 @@ use url::Url;
 use super::server::{BufferedRequest, BufferedResponse, Server};
 use super::target::Target;
 use super::{Connection, Services, limits, refusal};
+use crate::types::UserInfo;
 
 /// The error of a webhook call. The texts match upstream's client where it has an equivalent.
 #[derive(Debug, thiserror::Error)]
@@ -51,7 +52,13 @@ struct Inner {
 struct NoServices;
 
 impl Services for NoServices {
-    fn connect<'a>(&'a self, _: &'a str, name: &'a str, _: u16) -> BoxFuture<'a, Result<Box<dyn Connection>, String>> {
+    fn connect<'a>(
+        &'a self,
+        _: &'a UserInfo,
+        _: &'a str,
+        name: &'a str,
+        _: u16,
+    ) -> BoxFuture<'a, Result<Box<dyn Connection>, String>> {
         Box::pin(std::future::ready(Err(format!("service {name:?} cannot be reached from here"))))
     }
 }
@@ -80,9 +87,14 @@ impl Client {
     ///
     /// # Errors
     /// If connecting fails or exceeds `timeout`.
-    pub(crate) async fn dial(&self, target: &Target, timeout: Duration) -> Result<Box<dyn Connection>, String> {
+    pub(crate) async fn dial(
+        &self,
+        user: &UserInfo,
+        target: &Target,
+        timeout: Duration,
+    ) -> Result<Box<dyn Connection>, String> {
         let server = self.server(target.clone())?;
-        match clock::timeout(timeout, server.dial(&*self.inner.services)).await {
+        match clock::timeout(timeout, server.dial(&*self.inner.services, user)).await {
             Ok(stream) => stream,
             Err(_) => Err("context deadline exceeded".into()),
         }

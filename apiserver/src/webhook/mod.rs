@@ -27,15 +27,19 @@ pub use receiver::Receiver;
 pub(crate) use server::{BufferedRequest, BufferedResponse, dial_tcp};
 pub(crate) use target::Target;
 
+use crate::types::UserInfo;
+
 /// A bidirectional byte stream.
 pub(crate) trait Connection: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Connection for T {}
 
 /// Connects to in-cluster Services, because servers cannot dial pods directly.
 pub(crate) trait Services: Send + Sync {
-    /// Connects to a ready endpoint behind a port of a Service. The error says why there is none.
+    /// Connects to a ready endpoint behind a port of a Service. The error says why there is none. The connection counts
+    /// towards the streams of `user`.
     fn connect<'a>(
         &'a self,
+        user: &'a UserInfo,
         namespace: &'a str,
         name: &'a str,
         port: u16,

@@ -24,6 +24,7 @@ use tokio_rustls::TlsConnector;
 use super::target::Target;
 use super::{Connection, Services, limits, trust};
 use crate::isolation;
+use crate::types::UserInfo;
 
 /// The user agent with which upstream calls webhooks.
 const AGENT: HeaderValue = HeaderValue::from_static("kube-apiserver-admission");
@@ -173,10 +174,10 @@ impl Server {
     ///
     /// # Errors
     /// If the server is unreachable or fails verification.
-    pub async fn dial(&self, services: &dyn Services) -> Result<Box<dyn Connection>, String> {
+    pub async fn dial(&self, services: &dyn Services, user: &UserInfo) -> Result<Box<dyn Connection>, String> {
         let Target { host, port, service, .. } = &self.target;
         let stream: Box<dyn Connection> = match service {
-            Some((namespace, name)) => services.connect(namespace, name, *port).await?,
+            Some((namespace, name)) => services.connect(user, namespace, name, *port).await?,
             None => match Proxy::for_host(host, *port).filter(|_| !self.target.plain) {
                 Some(proxy) => {
                     let (proxy_host, proxy_port) = proxy.address().map_err(|error| error.to_string())?;
@@ -195,7 +196,7 @@ impl Server {
     }
 
     async fn connect(&self, services: &dyn Services) -> Result<Link, String> {
-        let stream = self.dial(services).await?;
+        let stream = self.dial(services, &UserInfo::internal()).await?;
         let (sender, connection) =
             http1::handshake(TokioIo::new(stream)).await.map_err(|error| Chain(&error).to_string())?;
         let used = Arc::new(AtomicBool::new(true));

@@ -120,7 +120,13 @@ async fn accept<F>(
 pub(crate) struct Endpoint(pub Option<SocketAddr>);
 
 impl Services for Endpoint {
-    fn connect<'a>(&'a self, _: &'a str, name: &'a str, _: u16) -> BoxFuture<'a, Result<Box<dyn Connection>, String>> {
+    fn connect<'a>(
+        &'a self,
+        _: &'a crate::types::UserInfo,
+        _: &'a str,
+        name: &'a str,
+        _: u16,
+    ) -> BoxFuture<'a, Result<Box<dyn Connection>, String>> {
         Box::pin(async move {
             let address = self.0.ok_or_else(|| format!("no endpoints available for service {name:?}"))?;
             let stream = TcpStream::connect(address).await.map_err(|error| error.to_string())?;

@@ -31,6 +31,7 @@ use crate::storage::lister::NODES;
 use crate::storage::watch_cache::Cache;
 use crate::types::UserInfo;
 pub(crate) use service::Service;
+pub(crate) use tenant_streams::has_stream_limits;
 use tenant_streams::{StreamSlot, TenantStreams, TooManyStreams};
 
 /// Returns the heartbeat timing for the number of nodes in `cache`.

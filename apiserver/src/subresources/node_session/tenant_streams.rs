@@ -24,6 +24,10 @@ pub(crate) enum TooManyStreams {
     InTotal(usize),
 }
 
+pub(crate) fn has_stream_limits(user: &UserInfo) -> bool {
+    !user.in_group(MASTERS) && !user.in_group(SERVERS)
+}
+
 /// Clones share the counts.
 #[derive(Clone)]
 pub(super) struct TenantStreams {
@@ -60,7 +64,7 @@ impl TenantStreams {
 
     /// Returns `None` for a user without limits.
     pub fn take(&self, user: &UserInfo, node: &str) -> Result<Option<StreamSlot>, TooManyStreams> {
-        if user.in_group(MASTERS) || user.in_group(SERVERS) {
+        if !has_stream_limits(user) {
             return Ok(None);
         }
 

@@ -94,7 +94,7 @@ pub(super) async fn serve(
     let request = outgoing(request, &prefix, rest, &host, is_upgrade)?;
     let is_tls = backend.is_tls;
     let mut connection: Box<dyn Connection> = match kubelet {
-        Some(kubelet) => service::behind_kubelet(node_streams, &kubelet, backend).await?,
+        Some(kubelet) => service::behind_kubelet(node_streams, &call.user, &kubelet, backend).await?,
         None => Box::new(Pipe::new(node_streams.open(&call.user, &backend.node, backend.open).await?)),
     };
     if is_tls {

@@ -1,4 +1,4 @@
-//! This server's own connections to a Service's endpoints, for webhooks. They carry raw bytes, so the caller speaks TLS
+//! This server's own connections to a Service's endpoints, for webhooks and aggregated API servers. They carry raw bytes, so the caller speaks TLS
 //! with the endpoint itself.
 //!
 //! If the endpoint's node has its session with another server, the connection is requested from that server ([`PATH`]).
@@ -30,6 +30,7 @@ use crate::protocol::request::Query;
 use crate::storage::lister::{NODES, items, name_of};
 use crate::subresources::connect::kubelet::Kubelet;
 use crate::subresources::connect::{NodeStreams, forward};
+use crate::subresources::node_session::has_stream_limits;
 use crate::types::{Body, Request, Response, UserInfo};
 use crate::webhook::{Connection, Services, dial_tcp};
 
@@ -40,23 +41,24 @@ const PROTOCOL: HeaderValue = HeaderValue::from_static("pintle-bytes");
 impl Services for NodeStreams {
     fn connect<'a>(
         &'a self,
+        user: &'a UserInfo,
         namespace: &'a str,
         name: &'a str,
         port: u16,
     ) -> BoxFuture<'a, Result<Box<dyn Connection>, String>> {
         Box::pin(async move {
             match backend::of_port(&*self.lister, namespace, name, port).await.map_err(|status| status.message)? {
-                Destination::Endpoint(backend) => connect(self, *backend).await.map_err(|status| status.message),
+                Destination::Endpoint(backend) => connect(self, user, *backend).await.map_err(|status| status.message),
                 Destination::External(host) => dial_tcp(&host, port).await,
             }
         })
     }
 }
 
-async fn connect(node_streams: &NodeStreams, backend: Backend) -> Result<Box<dyn Connection>, Status> {
+async fn connect(node_streams: &NodeStreams, user: &UserInfo, backend: Backend) -> Result<Box<dyn Connection>, Status> {
     match Kubelet::find(node_streams, &backend.node) {
-        Some(kubelet) => behind_kubelet(node_streams, &kubelet, backend).await,
-        None => through_agent(node_streams, backend).await,
+        Some(kubelet) => behind_kubelet(node_streams, user, &kubelet, backend).await,
+        None => through_agent(node_streams, user, backend).await,
     }
 }
 
@@ -64,6 +66,7 @@ async fn connect(node_streams: &NodeStreams, backend: Backend) -> Result<Box<dyn
 /// for it, if there is one. The kubelet's port-forward is no alternative: it reaches what listens on loopback only.
 pub(super) async fn behind_kubelet(
     node_streams: &NodeStreams,
+    user: &UserInfo,
     kubelet: &Kubelet,
     backend: Backend,
 ) -> Result<Box<dyn Connection>, Status> {
@@ -77,7 +80,7 @@ pub(super) async fn behind_kubelet(
     let is_on_pod_network = !backend.open.pod.is_empty() && connect.address != kubelet.host();
     if is_on_pod_network && let Some(node) = relay(node_streams) {
         let open = Open { kind: backend.open.kind.clone(), ..Open::default() };
-        return through_agent(node_streams, Backend { node, open, ..backend }).await;
+        return through_agent(node_streams, user, Backend { node, open, ..backend }).await;
     }
     let dialled = clock::timeout(limits::KUBELET_CONNECT, dial_tcp(&connect.address, port)).await;
     let dialled = dialled.unwrap_or_else(|_| Err(format!("dial tcp {}: i/o timeout", backend.authority)));
@@ -98,13 +101,34 @@ fn relay(node_streams: &NodeStreams) -> Option<String> {
     local.or_else(any).map(|node| name_of(&node).to_owned())
 }
 
-async fn through_agent(node_streams: &NodeStreams, backend: Backend) -> Result<Box<dyn Connection>, Status> {
+async fn through_agent(
+    node_streams: &NodeStreams,
+    user: &UserInfo,
+    backend: Backend,
+) -> Result<Box<dyn Connection>, Status> {
     let Some(peer) = node_streams.remote_holder(&backend.node, 0).await? else {
-        return Ok(Box::new(Pipe::new(node_streams.open(&UserInfo::internal(), &backend.node, backend.open).await?)));
+        return Ok(Box::new(Pipe::new(node_streams.open(user, &backend.node, backend.open).await?)));
     };
-    let open = URL_SAFE_NO_PAD.encode(backend.open.encode_to_vec());
-    let target = format!("{PATH}?node={}&open={open}", backend.node);
+    let target = format!("{PATH}?{}", peer_query(user, &backend.node, &backend.open));
     Ok(Box::new(forward::join_at(&node_streams.config, &peer, &target, PROTOCOL).await?))
+}
+
+/// Names the user if it is a tenant, so that the peer counts the stream. Earlier releases ignore that.
+fn peer_query(user: &UserInfo, node: &str, open: &Open) -> String {
+    let mut query = url::form_urlencoded::Serializer::new(String::new());
+    query.append_pair("node", node);
+    query.append_pair("open", &URL_SAFE_NO_PAD.encode(open.encode_to_vec()));
+    if has_stream_limits(user) {
+        query.append_pair("tenant", &user.name);
+    }
+    query.finish()
+}
+
+fn user_of(query: &Query) -> UserInfo {
+    match query.text("tenant") {
+        "" => UserInfo::internal(),
+        name => UserInfo { name: name.to_owned(), ..UserInfo::default() },
+    }
 }
 
 /// Serves a peer's request for a connection to one of this server's nodes.
@@ -122,7 +146,7 @@ async fn joined(node_streams: &NodeStreams, mut request: Request) -> Result<Resp
     let open = open.ok_or_else(|| Status::bad_request("the connection asked for cannot be read"))?;
     let coming = request.extensions_mut().remove::<OnUpgrade>();
     let coming = coming.ok_or_else(|| Status::bad_request("the connection is not of HTTP/1.1"))?;
-    let mut pipe = Pipe::new(node_streams.open(&UserInfo::internal(), query.text("node"), open).await?);
+    let mut pipe = Pipe::new(node_streams.open(&user_of(&query), query.text("node"), open).await?);
     tokio::spawn(async move {
         let Ok(upgraded) = coming.await else { return };
         if let Err(error) = tokio::io::copy_bidirectional(&mut TokioIo::new(upgraded), &mut pipe).await {
@@ -133,4 +157,19 @@ async fn joined(node_streams: &NodeStreams, mut request: Request) -> Result<Resp
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     response.headers_mut().extend([(CONNECTION, HeaderValue::from_static("Upgrade")), (UPGRADE, PROTOCOL)]);
     Ok(response)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peer_counts_a_relayed_stream_only_for_a_tenant() {
+        let at_peer = |user: &UserInfo| user_of(&Query::parse(Some(&peer_query(user, "n1", &Open::default()))));
+
+        let tenant = at_peer(&UserInfo { name: "a&b=c d".into(), ..UserInfo::default() });
+        assert_eq!(tenant.name, "a&b=c d");
+        assert!(has_stream_limits(&tenant));
+        assert!(!has_stream_limits(&at_peer(&UserInfo::internal())));
+    }
 }
