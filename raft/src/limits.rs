@@ -89,7 +89,7 @@ pub const FORWARD_TIMEOUT: Duration = Duration::from_secs(8);
 pub const DEPOSED_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Time after reporting its term in which a voter completes no vote for a later one. A leadership transfer may take twice
-/// this much longer; an election after a failure begins later anyway.
+/// this much longer.
 pub(crate) const VOTE_DELAY: Duration = Duration::from_millis(10);
 
 /// Time for which a leader relies on that. The rest covers clocks that run at different rates.

@@ -173,9 +173,13 @@ fn isolated_leader_relies_on_its_lease_only_for_calls_and_only_briefly() {
             let leader = cluster.running(cluster.formed().await);
             let (id, term) = (leader.node.me().id, cluster.term());
             cluster.net.set_weather(Weather { slowest: 200, ..Weather::FAIR });
-            // The first confirmation may have to open a stream.
-            for _ in 0..2 {
+            // A confirmation gives no lease if it has to open a stream, or if the membership changes meanwhile.
+            clock::sleep(Duration::from_secs(1)).await;
+            for _ in 0..20 {
                 leader.node.confirm().await.expect("it leads");
+                if leader.node.holds_lease(term) {
+                    break;
+                }
             }
 
             cluster.net.isolate(id, cluster.others(id));

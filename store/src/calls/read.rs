@@ -126,11 +126,7 @@ impl Store {
         // Load the revision first: a cached version that is not newer is then known to be the newest at this revision.
         let revision = self.revision();
         let missed = match shared.heads.get(key) {
-            // Serializable reads must be monotonic: another read may already have seen a revision that is written but
-            // not published.
-            Ok(version)
-                if version.modified <= revision && (!request.serializable || shared.has_nothing_after(revision)) =>
-            {
+            Ok(version) if self.is_current(&version, revision, request.serializable) => {
                 return Ok(RangeResponse { header: apply::header(revision), ..range::of_one(request, Some(&version)) });
             }
             Ok(_) => None, // a newer version is being written, and will be published in a moment
@@ -144,6 +140,14 @@ impl Store {
             shared.heads.learn(missed, key, version.as_ref().unwrap_or(&Version::ABSENT));
         }
         Ok(RangeResponse { header: apply::header(view.revision()), ..range::of_one(request, version.as_ref()) })
+    }
+
+    /// Whether a cached version is that of its key at `revision`, the published one.
+    fn is_current(&self, version: &Version, revision: i64, is_serializable: bool) -> bool {
+        // Serializable reads must be monotonic: another read may already have seen a revision that is written but not
+        // published. And an absence has no revision, so it may be that of a newer state.
+        let must_be_newest = is_serializable || *version == Version::ABSENT;
+        version.modified <= revision && (!must_be_newest || self.shared().has_nothing_after(revision))
     }
 
     /// The CRC-32C of the key space up to `revision`, computed as etcd does, with the revision it was computed at.

@@ -42,6 +42,8 @@ struct Sizes {
     /// A span of small values is indexed from this many keys on, and any other from this many bytes of values.
     keys_least: usize,
     value_bytes_least: usize,
+    /// Bytes of values in the span of a new segment. A load ends after twice as many.
+    load_bytes: usize,
     dead_rows_least: u64,
     dead_rows_per_key: u64,
     /// A segment with this many deletions forgets those that are `deletion_revisions` old.
@@ -92,6 +94,7 @@ impl KeyIndex {
             keys: limits::KEY_SEGMENT_KEYS,
             keys_least: limits::KEY_SEGMENT_KEYS_LEAST,
             value_bytes_least: limits::KEY_SEGMENT_VALUE_BYTES_LEAST,
+            load_bytes: limits::KEY_SEGMENT_LOAD_BYTES,
             dead_rows_least: limits::KEY_SEGMENT_DEAD_ROWS,
             dead_rows_per_key: limits::KEY_SEGMENT_DEAD_ROWS_PER_KEY,
             deletions: limits::KEY_SEGMENT_DELETIONS,
@@ -139,6 +142,10 @@ impl KeyIndex {
         let aged = inner.aged;
         inner.aged = inner.clock;
         inner.segments.retain(|_, slot| slot.used > aged);
+        // RocksDB drops dead rows over time. If they are still there, the next scan counts them again.
+        for slot in inner.segments.values_mut() {
+            Arc::make_mut(&mut slot.segment).dead_rows /= 2;
+        }
         inner.bytes = inner.segments.values().map(|slot| slot.segment.bytes()).sum();
     }
 

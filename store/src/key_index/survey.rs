@@ -44,7 +44,8 @@ impl Survey {
         self.current.dead_rows = dead_rows - self.dead_rows_before;
 
         // Ending the span right after a run of dead rows keeps the dense keys behind it out of the index.
-        if self.is_sparse() || self.current.keys >= self.sizes.keys {
+        let is_full = self.current.keys >= self.sizes.keys || self.current.value_bytes >= self.sizes.load_bytes;
+        if self.is_sparse() || is_full {
             let key = Bytes::copy_from_slice(row.key);
             self.end_span(Some(key.clone()));
             self.current = Surveyed::starting_at(key);
@@ -78,10 +79,12 @@ impl Survey {
         if let Some(last) = self.wanted.last_mut()
             && last.span.to.as_ref() == Some(&current.span.from)
             && last.keys + current.keys <= self.sizes.keys
+            && last.value_bytes + current.value_bytes <= self.sizes.load_bytes
         {
             last.span.to = to;
             last.dead_rows += current.dead_rows;
             last.keys += current.keys;
+            last.value_bytes += current.value_bytes;
             last.index_bytes += current.index_bytes;
             return;
         }

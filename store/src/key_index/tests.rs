@@ -19,6 +19,7 @@ const SMALL: Sizes = Sizes {
     keys: 4,
     keys_least: 2,
     value_bytes_least: 100,
+    load_bytes: 30,
     dead_rows_least: 2,
     dead_rows_per_key: 1,
     deletions: 2,

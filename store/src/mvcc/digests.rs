@@ -17,6 +17,7 @@ use crate::limits;
 pub(super) struct Digest {
     /// Revision and sub-revision.
     pub position: (i64, i64),
+    pub key_crc: u32,
     term: u32,
     pub bytes: u32,
 }
@@ -30,7 +31,7 @@ impl Digest {
         stored.encode(buffer);
 
         let term = crc32c::crc32c(buffer) ^ append_zeros(0, buffer.len());
-        Self { position: (row.modified, row.sub), term, bytes: buffer.len() as u32 }
+        Self { position: (row.modified, row.sub), key_crc: crc32c::crc32c(row.key), term, bytes: buffer.len() as u32 }
     }
 
     /// The CRC of an input whose CRC is `before`, followed by this change.

@@ -80,9 +80,9 @@ fn hash_digests(
     let mut hash = PartialHash::default();
     let mut digests = digests.iter().peekable();
     let mut changes = view.changes(0)?;
-    while let (Some(raw), Some(digest)) = (changes.key(), digests.peek()) {
+    while let (Some((raw, change)), Some(digest)) = (changes.item(), digests.peek()) {
         let position = key::parse_revision(raw).ok_or_else(|| corrupt("revision key"))?;
-        if position == digest.position {
+        if position == digest.position && crc32c::crc32c(decode_change(change)?.key) == digest.key_crc {
             hash.crc = digest.after(hash.crc);
             hash.bytes += digest.bytes as usize;
         }
