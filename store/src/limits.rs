@@ -135,6 +135,8 @@ pub(crate) const KEY_SEGMENT_KEYS: usize = 256;
 /// Keys, or bytes of values, from which a span is indexed for reads that need no values. Less is as quick to scan.
 pub(crate) const KEY_SEGMENT_KEYS_LEAST: usize = 32;
 pub(crate) const KEY_SEGMENT_VALUE_BYTES_LEAST: usize = 64 << 10;
+/// Bytes of values in the span of a new segment. Loading it reads them, possibly on the apply thread.
+pub(crate) const KEY_SEGMENT_LOAD_BYTES: usize = 4 << 20;
 /// Dead rows from which a span is indexed for all reads, and further ones for each live key: looking that up takes as long
 /// as passing over this many.
 pub(crate) const KEY_SEGMENT_DEAD_ROWS: u64 = 32;
@@ -142,7 +144,7 @@ pub(crate) const KEY_SEGMENT_DEAD_ROWS_PER_KEY: u64 = 8;
 /// Deleted keys from which a segment forgets those that are so many revisions old. Reads before them scan the database.
 pub(crate) const KEY_SEGMENT_DELETIONS: usize = 32;
 pub(crate) const KEY_SEGMENT_DELETION_REVISIONS: i64 = 256;
-/// Versions up to which a hash reads them in key order, which is several times faster and takes 24 bytes for each.
+/// Versions up to which a hash reads them in key order, which is several times faster and takes 32 bytes for each.
 pub(crate) const HASH_SCAN_ROWS: i64 = 1 << 20;
 /// Largest limit of a sorted or filtered range whose values are looked up after the keys are chosen.
 pub(crate) const SORTED_LOOKUPS: i64 = 64;
@@ -177,7 +179,7 @@ pub const WATCH_BATCH_BYTES: usize = 1 << 20;
 pub const WATCH_RESPONSES_BYTES: usize = 64 << 10;
 /// Watchers of one etcd stream. etcd's Go client puts all its watches on one.
 pub const WATCHERS_PER_STREAM: usize = 100_000;
-/// Watchers of one member. Each costs about 1 KiB.
+/// Watchers of one member. Each costs about 1 KiB, and its keys, which count as memory of its call.
 pub const WATCHERS: usize = 200_000;
 /// Concurrent history reads. Each occupies a blocking thread and the disk.
 pub const HISTORY_READERS: usize = 4;
@@ -321,6 +323,14 @@ pub(crate) const CALL_MEMORY_BYTES: usize = 512 << 20;
 pub(crate) const CALL_MEMORY_SHARE: usize = 4;
 /// Percentage of that limit from which one connection's further calls get "too many requests".
 pub(crate) const CALL_MEMORY_PERCENT_OF_CONNECTION: usize = 75;
+/// Unsent bytes of a connection from which its watches wait: several round trips of a fast link.
+pub(crate) const UNSENT_BYTES: usize = 16 << 20;
+/// Time after which they go on for as many bytes again, because the client may be reading only some of its streams.
+pub(crate) const UNSENT_WAIT: Duration = Duration::from_secs(5);
+/// Watch streams of one connection that read a batch from the history, or hold one that is not encoded yet.
+pub(crate) const HISTORY_READS_OF_CONNECTION: usize = 32;
+/// Bytes that each renewal counts in the read-ahead of its stream, with its response.
+pub(crate) const RENEWAL_COST: usize = 64;
 /// Bytes that each call, and each of its headers, counts besides its text: the size of their structures in memory.
 pub(crate) const CALL_COST: usize = 6 << 10;
 pub(crate) const HEADER_COST: usize = 100;

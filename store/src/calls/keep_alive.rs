@@ -12,6 +12,7 @@ use pintle_base::clock::{self, Instant};
 use pintle_proto::etcdserverpb::LeaseKeepAliveResponse;
 use tonic::Status;
 
+use crate::call_memory::Charge;
 use crate::limits;
 use crate::store::Store;
 
@@ -19,10 +20,11 @@ type KeepAlive = Result<LeaseKeepAliveResponse, Status>;
 type Requests = Result<Vec<i64>, TryReadyChunksError<i64, Status>>;
 
 impl Store {
-    /// Renews each of `ids`, in batches: a client may have thousands of leases.
+    /// Renews each of `ids`, in batches: a client may have thousands of leases. `charge` grows with the read-ahead.
     pub(crate) fn lease_keep_alive_stream(
         &self,
         ids: BoxStream<'static, Result<i64, Status>>,
+        charge: Option<Charge>,
     ) -> BoxStream<'static, KeepAlive> {
         let renewals = Renewals {
             store: self.clone(),
@@ -30,6 +32,7 @@ impl Store {
             is_open: true,
             broken: None,
             unanswered: VecDeque::new(),
+            charge,
             started: 0,
             batches: FuturesOrdered::new(),
             extend_at: clock::now(),
@@ -47,6 +50,7 @@ struct Renewals {
     broken: Option<Status>,
     /// The leases of all requests without a response, oldest first.
     unanswered: VecDeque<i64>,
+    charge: Option<Charge>,
     /// How many of `unanswered` are in `batches`.
     started: usize,
     /// Each yields the number of its requests, and their responses.
@@ -90,6 +94,10 @@ impl Renewals {
                 self.is_open = false;
             }
             None => self.is_open = false,
+        }
+
+        if let Some(charge) = &self.charge {
+            charge.add((self.unanswered.len() * limits::RENEWAL_COST).saturating_sub(charge.bytes()));
         }
     }
 

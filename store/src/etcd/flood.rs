@@ -24,19 +24,24 @@ pub(super) struct Flood {
     left: u32,
     /// Time up to which `left` was replenished.
     since: Instant,
+    /// Length of the received DATA frames, until it is taken.
+    data_bytes: usize,
 }
 
 impl Flood {
     pub fn new() -> Self {
         let (received, sent) = (Frames::default(), Frames::default());
-        Self { received, sent, left: limits::CONTROL_FRAMES, since: clock::now() }
+        Self { received, sent, left: limits::CONTROL_FRAMES, since: clock::now(), data_bytes: 0 }
     }
 
     /// Counts received frames; false once the client sent too many.
     #[must_use]
     pub fn received(&mut self, bytes: &[u8]) -> bool {
         let mut requests = 0u32;
-        self.received.pass(bytes, |kind, flags| {
+        self.received.pass(bytes, |kind, flags, length| {
+            if kind == DATA {
+                self.data_bytes += length;
+            }
             if matches!(kind, PING | SETTINGS) && flags & ACK == 0 {
                 requests += 1;
             }
@@ -47,6 +52,10 @@ impl Flood {
         let within = self.left >= requests;
         self.left = self.left.saturating_sub(requests);
         within
+    }
+
+    pub fn take_data_bytes(&mut self) -> usize {
+        std::mem::take(&mut self.data_bytes)
     }
 
     fn refill(&mut self) {
@@ -61,7 +70,7 @@ impl Flood {
     /// Counts sent frames, each of which allows a ping.
     pub fn sent(&mut self, bytes: &[u8]) {
         let left = &mut self.left;
-        self.sent.pass(bytes, |kind, _| {
+        self.sent.pass(bytes, |kind, _, _| {
             if matches!(kind, DATA | HEADERS) {
                 *left = (*left + 1).min(limits::CONTROL_FRAMES);
             }
@@ -80,8 +89,8 @@ struct Frames {
 }
 
 impl Frames {
-    /// Calls `on_frame` with type and flags of each frame that begins in `bytes`.
-    fn pass(&mut self, mut bytes: &[u8], mut on_frame: impl FnMut(u8, u8)) {
+    /// Calls `on_frame` with type, flags and length of each frame that begins in `bytes`.
+    fn pass(&mut self, mut bytes: &[u8], mut on_frame: impl FnMut(u8, u8, usize)) {
         while !bytes.is_empty() {
             let payload = self.rest.min(bytes.len());
             self.rest -= payload;
@@ -94,7 +103,7 @@ impl Frames {
                 let [high, middle, low, kind, flags, ..] = self.header;
                 self.rest = usize::from(high) << 16 | usize::from(middle) << 8 | usize::from(low);
                 self.have = 0;
-                on_frame(kind, flags);
+                on_frame(kind, flags, self.rest);
             }
         }
     }

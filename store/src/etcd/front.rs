@@ -81,6 +81,14 @@ pub(super) struct PortService {
     others: Router,
 }
 
+impl PortService {
+    /// The largest JSON body that is read.
+    pub fn json_bytes(&self) -> usize {
+        let request_bytes = self.store.as_ref().map_or(limits::REQUEST_BYTES, |store| store.options().request_bytes);
+        limits::gateway_bytes(request_bytes)
+    }
+}
+
 impl Front {
     /// A port with gRPC. `others` also serves KV, for the JSON gateway.
     pub(super) fn with_kv(store: &Store, kv: KvServer<Kv>, others: Router) -> Self {

@@ -11,7 +11,7 @@ use pintle_proto::etcdserverpb::{
 use prost::Message;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{acting, leader, require_voter, responses};
+use super::{account, acting, leader, require_voter, responses};
 use crate::store::Store;
 
 pub(super) struct Lease {
@@ -53,10 +53,11 @@ impl LeaseService for Lease {
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         self.admit(&request)?;
         let (store, lost) = (acting(&self.store, &request), leader::lost(&self.store, request.metadata()));
+        let charge = account(&request).map(|account| account.charge(0));
         let ids = request.into_inner().map_ok(|request| request.id);
         let member = self.store.clone();
         let ids = ids.inspect_err(move |status: &Status| member.metrics().stream_broke("lease-keepalive", status));
-        let responses = store.lease_keep_alive_stream(ids.boxed());
+        let responses = store.lease_keep_alive_stream(ids.boxed(), charge);
         Ok(Response::new(Box::pin(leader::until_lost(responses, lost))))
     }
 

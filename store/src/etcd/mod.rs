@@ -33,6 +33,8 @@ mod serve;
 mod streams;
 mod watch;
 
+use std::sync::Arc;
+
 use pintle_proto::etcdserverpb::auth_server::AuthServer;
 use pintle_proto::etcdserverpb::cluster_server::ClusterServer;
 use pintle_proto::etcdserverpb::kv_server::KvServer;
@@ -55,6 +57,7 @@ pub(crate) use self::gateway::fuzz as fuzz_gateway;
 pub(crate) use self::serve::serve_within;
 pub use self::serve::{Admission, Admit, ServeError, Tls, serve, serve_connection, serve_unix};
 use crate::auth::Actor;
+use crate::call_memory::Account;
 use crate::limits;
 use crate::store::Store;
 pub use crate::version::{CLUSTER_VERSION, VERSION};
@@ -131,6 +134,11 @@ fn grpc(store: &Store) -> axum::Router {
 fn acting<T>(store: &Store, request: &Request<T>) -> Store {
     let extensions = request.extensions();
     store.acting_for(extensions.get().cloned().unwrap_or(Actor::Anonymous), extensions.get().copied())
+}
+
+/// The memory account of the request's connection, if it came over one.
+fn account<T>(request: &Request<T>) -> Option<Arc<Account>> {
+    request.extensions().get::<responses::Client>().map(|client| Arc::clone(&client.calls))
 }
 
 /// Rejects calls that a learner does not serve; it serves only serializable reads and its status.

@@ -14,13 +14,13 @@ use futures::future::Either;
 use http_body::{Frame, SizeHint};
 use hyper::body::Incoming;
 use tonic::Status;
-use tower::ServiceExt;
+use tower::{BoxError, ServiceExt};
 
 use super::frames::{Tally, bytes_of};
 use super::front::PortService;
 use super::gateway;
 use super::responses::Reserved;
-use crate::call_memory::{Account, Charge};
+use crate::call_memory::{Account, Charge, Unsent};
 use crate::error::StoreError;
 use crate::limits;
 
@@ -32,15 +32,16 @@ pub(super) fn serve(
 ) -> impl Future<Output = Response<ResponseBody>> + Send + use<> {
     let is_refused = account.is_full();
     let call = Arc::new(account.charge(limits::CALL_COST + head_bytes(&request)));
-    let is_grpc = is_grpc(request.headers());
+    // Other routes buffer the whole body, whatever its type. Only the name of a gRPC service has a dot.
+    let service_name = request.uri().path().split('/').nth(1).unwrap_or_default();
+    let is_grpc = is_grpc(request.headers()) && service_name.contains('.');
     let version = request.version();
 
     let response = if is_refused {
         Either::Left(futures::future::ok::<_, Infallible>(refusal(is_grpc)))
     } else {
-        let messages = is_grpc.then(Tally::default);
-        let request =
-            request.map(|body| Body::new(RequestBody { body, call: Arc::clone(&call), messages, charged: 0 }));
+        let buffer = if is_grpc { Buffer::Messages(Tally::default()) } else { Buffer::Whole(service.json_bytes()) };
+        let request = request.map(|body| Body::new(RequestBody { body, call: Arc::clone(&call), buffer, charged: 0 }));
         Either::Right(service.oneshot(request))
     };
     response.map(move |Ok(response): Result<Response<Body>, Infallible>| charged(response, call, version))
@@ -66,7 +67,7 @@ fn charged(mut response: Response<Body>, call: Arc<Charge>, version: Version) ->
     // with a header, and with this one because HPACK never keeps it in its table.
     if version == Version::HTTP_2 && http_body::Body::is_end_stream(response.body()) {
         let length = response.headers().get(CONTENT_LENGTH).map_or(&b"0"[..], HeaderValue::as_bytes);
-        let length = Unsent::new(Bytes::copy_from_slice(length), &call, 0);
+        let length = UnsentData::new(Bytes::copy_from_slice(length), &call, 0);
         if let Ok(length) = HeaderValue::from_maybe_shared(Bytes::from_owner(length)) {
             response.headers_mut().insert(CONTENT_LENGTH, length);
         }
@@ -80,40 +81,53 @@ fn charged(mut response: Response<Body>, call: Arc<Charge>, version: Version) ->
 struct RequestBody {
     body: Incoming,
     call: Arc<Charge>,
-    /// Present for gRPC, which buffers one message at a time.
-    messages: Option<Tally>,
+    buffer: Buffer,
     charged: usize,
 }
 
+/// How a service buffers its requests.
+enum Buffer {
+    /// gRPC holds one message at a time.
+    Messages(Tally),
+    /// Up to this many bytes. A stream of JSON objects is held one at a time too, but their ends are not known here.
+    Whole(usize),
+}
+
 impl RequestBody {
-    fn on_data(&mut self, data: &Bytes) {
-        let buffered = match &mut self.messages {
-            Some(messages) => {
+    fn on_data(&mut self, data: &Bytes) -> Result<(), Status> {
+        self.call.account().consumed(data.len());
+        let buffered = match &mut self.buffer {
+            Buffer::Messages(messages) => {
                 messages.count(data);
                 messages.longest()
             }
-            // A stream of JSON objects is buffered one at a time too, but their ends are not known here.
-            None => (self.charged + data.len()).min(limits::gateway_bytes(limits::REQUEST_BYTES)),
+            Buffer::Whole(most) => (self.charged + data.len()).min(*most),
         };
-        if buffered > self.charged {
-            self.call.add(buffered - self.charged);
-            self.charged = buffered;
+        if buffered <= self.charged {
+            return Ok(());
         }
+
+        // A burst of large requests is admitted while they are still small. Refusing some saves their connection.
+        let is_large_message = matches!(self.buffer, Buffer::Messages(_)) && buffered >= limits::SMALL_RESPONSE_BYTES;
+        if is_large_message && self.call.account().is_full() {
+            return Err(StoreError::Overloaded.into());
+        }
+        self.call.add(buffered - self.charged);
+        self.charged = buffered;
+        Ok(())
     }
 }
 
 impl http_body::Body for RequestBody {
     type Data = Bytes;
-    type Error = hyper::Error;
+    type Error = BoxError;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
-        if let Some(Ok(frame)) = &frame
-            && let Some(data) = frame.data_ref()
-        {
-            self.on_data(data);
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(cx)?) else { return Poll::Ready(None) };
+        if let Some(data) = frame.data_ref() {
+            self.on_data(data)?;
         }
-        Poll::Ready(frame)
+        Poll::Ready(Some(Ok(frame)))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -140,7 +154,7 @@ impl http_body::Body for ResponseBody {
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(cx)?) else { return Poll::Ready(None) };
         let bytes = if self.is_reserved { 0 } else { bytes_of(&frame) };
-        let frame = frame.map_data(|data| Bytes::from_owner(Unsent::new(data, &self.call, bytes)));
+        let frame = frame.map_data(|data| Bytes::from_owner(UnsentData::new(data, &self.call, bytes)));
         Poll::Ready(Some(Ok(frame)))
     }
 
@@ -154,19 +168,19 @@ impl http_body::Body for ResponseBody {
 }
 
 /// A part of a response, until the connection has sent it.
-struct Unsent {
+struct UnsentData {
     data: Bytes,
-    _own: Charge,
+    _own: Unsent,
     _call: Arc<Charge>,
 }
 
-impl Unsent {
+impl UnsentData {
     fn new(data: Bytes, call: &Arc<Charge>, bytes: usize) -> Self {
-        Self { data, _own: call.account().charge(bytes), _call: Arc::clone(call) }
+        Self { data, _own: call.account().unsent(bytes), _call: Arc::clone(call) }
     }
 }
 
-impl AsRef<[u8]> for Unsent {
+impl AsRef<[u8]> for UnsentData {
     fn as_ref(&self) -> &[u8] {
         &self.data
     }

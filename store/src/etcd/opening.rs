@@ -15,6 +15,7 @@ use pintle_base::clock;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::flood::Flood;
+use crate::call_memory::Account;
 use crate::limits;
 
 /// First bytes of an HTTP/2 client. Methods of HTTP/1 share only the beginning.
@@ -27,6 +28,7 @@ pub(super) struct Opening<S> {
     pace: Pace,
     /// Delays the next read.
     pause: Option<BoxFuture<'static, ()>>,
+    account: Option<Arc<Account>>,
 }
 
 /// Read pacing, shared between a connection and its stream: how much may be read in one turn, and whether the client is
@@ -79,7 +81,12 @@ impl<S> Opening<S> {
     /// Wraps `stream`. The caller must call [`Pace::begin`] at the start of each turn of the connection.
     pub fn new(stream: S, pace: Pace) -> Self {
         let protocol = Protocol::Undetected(0, clock::sleep(limits::HEADERS).boxed());
-        Self { stream, protocol, pace, pause: None }
+        Self { stream, protocol, pace, pause: None, account: None }
+    }
+
+    /// Reports the request bodies that arrive over HTTP/2, whose buffers no call can see.
+    pub fn counting_in(self, account: Arc<Account>) -> Self {
+        Self { account: Some(account), ..self }
     }
 
     fn on_read(&mut self, mut bytes: &[u8]) -> io::Result<()> {
@@ -94,11 +101,13 @@ impl<S> Opening<S> {
                 self.protocol = Protocol::Http2(Flood::new());
             }
         }
-        if let Protocol::Http2(flood) = &mut self.protocol
-            && !flood.received(bytes)
-        {
+        let Protocol::Http2(flood) = &mut self.protocol else { return Ok(()) };
+        if !flood.received(bytes) {
             tracing::debug!("a client that floods its connection is cut off");
             return Err(io::Error::other("too many pings"));
+        }
+        if let Some(account) = &self.account {
+            account.received(flood.take_data_bytes());
         }
         Ok(())
     }

@@ -11,22 +11,28 @@
 //! the memory.
 
 use std::future::Future;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::task::Poll;
 use std::time::Duration;
 
 use pintle_base::clock::{self, Instant};
+use pintle_base::memory;
 use prost::Message;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Response};
 
+use crate::auth::Peer;
 use crate::budget::{MemoryBudget, SoftBudget};
+use crate::call_memory::{Account, CallMemory};
 use crate::error::StoreError;
 use crate::limits;
 use crate::store::{Store, response_dropped};
+
+/// One budget for all ports, since they share the memory of the process.
+static CALL_MEMORY: LazyLock<Arc<CallMemory>> = LazyLock::new(|| CallMemory::new(memory::limit().unwrap_or_default()));
 
 /// A client's connection, with its share of the memory.
 #[derive(Clone)]
@@ -35,15 +41,18 @@ pub(super) struct Client {
     writes: SoftBudget,
     /// Cancelled to close the connection.
     pub stalled: CancellationToken,
+    pub calls: Arc<Account>,
     /// Counts against the limit of connections, also after an upgrade to a websocket.
     _slot: Arc<OwnedSemaphorePermit>,
 }
 
 impl Client {
-    pub fn new(slot: OwnedSemaphorePermit) -> Self {
+    pub fn new(slot: OwnedSemaphorePermit, peer: Peer) -> Self {
         let reads = MemoryBudget::new(limits::RESPONSES_BYTES_PER_CONNECTION);
         let writes = SoftBudget::new(limits::WRITE_RESPONSES_BYTES_PER_CONNECTION);
-        Self { reads, writes, stalled: CancellationToken::new(), _slot: Arc::new(slot) }
+        let stalled = CancellationToken::new();
+        let calls = CALL_MEMORY.account(peer, stalled.clone());
+        Self { reads, writes, stalled, calls, _slot: Arc::new(slot) }
     }
 }
 
@@ -220,7 +229,8 @@ mod tests {
     use super::*;
 
     fn client() -> Client {
-        Client::new(Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap())
+        let peer = Peer { connection: 0, address: ([127, 0, 0, 1], 1).into() };
+        Client::new(Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap(), peer)
     }
 
     const TIMEOUT: Duration = Duration::from_secs(7);

@@ -23,7 +23,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use pintle_base::closable::Closable;
 use pintle_base::current::Current;
-use pintle_base::{clock, memory, task};
+use pintle_base::{clock, task};
 use pintle_raft::LogThrottle;
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -42,7 +42,6 @@ use super::opening::{Opening, Pace};
 use super::responses::Client;
 use super::streams::{Served, Streams};
 use crate::auth::Peer;
-use crate::call_memory::CallMemory;
 use crate::limits;
 
 /// Why the listener stopped.
@@ -77,9 +76,6 @@ pub type Admit = Arc<dyn Fn(&[CertificateDer<'_>]) -> Admission + Send + Sync>;
 
 /// Numbers the connections of all ports of the process. 0 means none.
 static CONNECTIONS: AtomicU64 = AtomicU64::new(1);
-
-/// One budget for all ports, since they share the memory of the process.
-static CALL_MEMORY: LazyLock<Arc<CallMemory>> = LazyLock::new(|| CallMemory::new(memory::limit().unwrap_or_default()));
 
 /// Serves `front` on `listener` until `stop`, in plain text without `tls`. Open requests get a moment to end.
 pub async fn serve(
@@ -168,9 +164,9 @@ async fn accept_connections(
         };
         // At the connection limit, the new connection is closed.
         let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else { continue };
-        let client = Client::new(slot);
         let (front, tls, stop) = (front.clone(), tls.clone(), stop.clone());
         let peer = Peer { connection: CONNECTIONS.fetch_add(1, Ordering::Relaxed), address };
+        let client = Client::new(slot, peer);
         connections.spawn("etcd-client", async move {
             connection(front, stream, ConnectionInfo { peer, client, over_tls: tls.is_some(), name: None }, tls, stop)
                 .await;
@@ -189,7 +185,7 @@ where
 {
     let Ok(slot) = Arc::new(Semaphore::new(1)).try_acquire_owned() else { return };
     let peer = Peer { connection: CONNECTIONS.fetch_add(1, Ordering::Relaxed), address: LOCAL };
-    let known = ConnectionInfo { peer, client: Client::new(slot), over_tls: false, name: None };
+    let known = ConnectionInfo { peer, client: Client::new(slot, peer), over_tls: false, name: None };
     requests(front, stream, known, stop).await;
 }
 
@@ -327,14 +323,14 @@ where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let stalled = known.client.stalled.clone();
-    let account = CALL_MEMORY.account(known.peer, stalled.clone());
+    let account = Arc::clone(&known.client.calls);
     let Front { entry, http2, .. } = front;
     let pace = Pace::default();
     let service_pace = pace.clone();
     let service = service_fn(move |mut request: hyper::Request<Incoming>| {
         known.attach(request.extensions_mut());
         let pace = service_pace.clone();
-        open_calls::serve(&account, entry.clone(), request).map(move |response| {
+        open_calls::serve(&known.client.calls, entry.clone(), request).map(move |response| {
             pace.record_request(is_readable(&response));
             Ok::<_, Infallible>(response)
         })
@@ -351,7 +347,7 @@ where
         .initial_connection_window_size(limits::CONNECTION_WINDOW)
         .keep_alive_interval(http2.ping_after)
         .keep_alive_timeout(http2.ping_answer);
-    let stream = TokioIo::new(Opening::new(stream, pace.clone()));
+    let stream = TokioIo::new(Opening::new(stream, pace.clone()).counting_in(account));
     let connection = builder.serve_connection_with_upgrades(stream, service);
     tokio::pin!(connection);
     let mut served = Served::new(connection, streams, pace);

@@ -22,7 +22,8 @@ use prost::encoding::{WireType, encode_key, encode_varint};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::chunks::{Chunks, Messages};
-use super::{acting, leader, require_voter};
+use super::{account, acting, leader, require_voter};
+use crate::call_memory::{Account, Charge};
 use crate::error::{StoreError, WatchError};
 use crate::limits;
 use crate::store::Store;
@@ -55,11 +56,16 @@ impl WatchService for Watch {
         self.store.check_loaded()?;
         let leader_lost = leader::lost(&self.store, request.metadata());
         // Boxed, because the session is moved with every response.
-        let session = Box::new(Session::new(acting(&self.store, &request), leader_lost));
+        let session = Box::new(Session::new(acting(&self.store, &request), account(&request), leader_lost));
         session.store.metrics().watch_streams.fetch_add(1, Ordering::Relaxed);
         let requests = request.into_inner();
         let chunks = stream::unfold((session, Box::new(requests)), |(mut session, mut requests)| async move {
-            let chunk = session.next(&mut requests).await?;
+            let account = session.account.clone();
+            let next = session.next(&mut requests);
+            let chunk = match &account {
+                Some(account) => account.paced(next).await?,
+                None => next.await?,
+            };
             Some((chunk, (session, requests)))
         });
         let mut response = Response::new(stream::empty());
@@ -70,6 +76,7 @@ impl WatchService for Watch {
 
 struct Session {
     store: Store,
+    account: Option<Arc<Account>>,
     feed: Feed,
     leader_lost: BoxFuture<'static, ()>,
     /// Watches by the feed's ids, under which events arrive.
@@ -97,6 +104,7 @@ struct Slot {
     progress_notify: bool,
     /// No event was sent since the last periodic progress notification.
     quiet: bool,
+    _keys: Option<Charge>,
 }
 
 impl Drop for Session {
@@ -106,10 +114,11 @@ impl Drop for Session {
 }
 
 impl Session {
-    fn new(store: Store, leader_lost: BoxFuture<'static, ()>) -> Self {
+    fn new(store: Store, account: Option<Arc<Account>>, leader_lost: BoxFuture<'static, ()>) -> Self {
         let interval = store.options().progress_interval;
         Self {
-            feed: Feed::new(Arc::clone(store.watches())),
+            feed: Feed::new(Arc::clone(store.watches())).counting_in(account.clone()),
+            account,
             store,
             leader_lost,
             slots: HashMap::default(),
@@ -181,17 +190,19 @@ impl Session {
             filters: filters(&request.filters),
             start_revision: request.start_revision,
             prev_kv: request.prev_kv,
-            key: request.key,
-            range_end: request.range_end,
+            // Copies, because the decoded keys keep the buffer of their whole message in memory.
+            key: Bytes::copy_from_slice(&request.key),
+            range_end: Bytes::copy_from_slice(&request.range_end),
             progress_notify: false,
         };
         let duplicate = request.watch_id != 0 && self.ids.contains_key(&request.watch_id);
+        let is_memory_full = self.account.as_ref().is_some_and(|account| account.is_full());
         // As in etcd, an impossible request is rejected before permissions are checked.
         let made = if request.start_revision < 0 {
             Err(WatchError::Compacted { compact_revision: 0 }.to_string())
         } else if let Err(reason) = self.permitted(&options) {
             Err(reason)
-        } else if self.slots.len() >= limits::WATCHERS_PER_STREAM {
+        } else if self.slots.len() >= limits::WATCHERS_PER_STREAM || is_memory_full {
             Err(StoreError::Overloaded.to_string())
         } else if let Err(error) = Selector::new(&options) {
             Err(error.to_string())
@@ -205,7 +216,14 @@ impl Session {
             Err(reason) => return self.refuse(reason),
         };
         let watch_id = if request.watch_id == 0 { self.free_id() } else { request.watch_id };
-        let slot = Slot { watch_id, fragment: request.fragment, progress_notify: request.progress_notify, quiet: true };
+        let keys = self.account.as_ref().map(|account| account.charge(options.key.len() + options.range_end.len()));
+        let slot = Slot {
+            watch_id,
+            fragment: request.fragment,
+            progress_notify: request.progress_notify,
+            quiet: true,
+            _keys: keys,
+        };
         self.slots.insert(feed_id, slot);
         self.ids.insert(watch_id, feed_id);
         let header = self.store.header(created);

@@ -85,7 +85,7 @@ async fn lease_does_not_expire_behind_deferred_renewals_of_its_stream() {
         });
 
         let stall = local.log.stall.lock().await;
-        let responses = client.lease_keep_alive_stream(one_by_one.boxed()).map(Result::unwrap);
+        let responses = client.lease_keep_alive_stream(one_by_one.boxed(), None).map(Result::unwrap);
         let (renewed, ()) = tokio::join!(responses.map(|it| (it.id, it.ttl)).collect::<Vec<_>>(), async {
             clock::sleep(SECOND * 20).await;
             assert_eq!(local.store.metrics().counters.leases_expired.get(), 0);

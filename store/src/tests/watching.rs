@@ -42,6 +42,25 @@ async fn drain(watcher: &mut Watcher, mut through: i64, last: i64) {
     }
 }
 
+/// The transport stops polling a stream whose client reads nothing.
+#[tokio::test]
+async fn watchers_that_are_not_polled_do_not_block_the_history_for_others() {
+    let local = Local::open();
+    let last = put(&local, "a", b"");
+    // After a restart, the event is only on disk.
+    let local = local.reopened();
+    let from_history = WatchOptions { start_revision: last, ..everything() };
+
+    let mut stalled = Vec::new();
+    while stalled.len() < 2 * limits::HISTORY_READERS {
+        let mut watcher = local.store.watch(from_history.clone()).unwrap();
+        if futures::poll!(Box::pin(watcher.next())).is_pending() {
+            stalled.push(watcher);
+        }
+    }
+    drain(&mut local.store.watch(from_history).unwrap(), last - 1, last).await;
+}
+
 #[tokio::test]
 async fn slow_watcher_falls_back_from_ring_to_disk_without_gaps() {
     let local = Local::open();

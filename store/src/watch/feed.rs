@@ -10,12 +10,14 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use pintle_base::planted::{self, Bug};
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::history::{self, Read};
 use super::hub::{Hub, Rejoin};
 use super::queue::{Backlog, Ready, ReadyItem, Subscription};
 use super::{Revision, Selector, WatchBatch, WatchError, WatchOptions};
+use crate::call_memory::{Account, Charge};
 use crate::engine::Engine;
 use crate::limits;
 
@@ -72,16 +74,38 @@ pub(crate) struct Feed {
     number: u64,
     subscriptions: BTreeMap<u64, Arc<Subscription>>,
     ready: Arc<Ready>,
-    reading: Option<(Arc<Subscription>, BoxFuture<'static, Result<Read, WatchError>>)>,
+    reading: Option<(Arc<Subscription>, BoxFuture<'static, Result<HeldRead, WatchError>>)>,
     /// Subscriptions that are behind and wait for the running history read.
     waiting: VecDeque<Arc<Subscription>>,
+    account: Option<Arc<Account>>,
+}
+
+/// The result of a history read, with what it takes from its connection until the feed uses it.
+struct HeldRead {
+    read: Read,
+    _permit: Option<OwnedSemaphorePermit>,
+    _charge: Option<Charge>,
 }
 
 impl Feed {
     pub fn new(watches: Arc<Watches>) -> Self {
         let (number, ready) = (watches.next_feed.fetch_add(1, Ordering::Relaxed), Arc::default());
         watches.feeds.lock().insert(number, Arc::clone(&ready));
-        Self { watches, number, subscriptions: BTreeMap::new(), ready, reading: None, waiting: VecDeque::new() }
+        Self {
+            watches,
+            number,
+            subscriptions: BTreeMap::new(),
+            ready,
+            reading: None,
+            waiting: VecDeque::new(),
+            account: None,
+        }
+    }
+
+    /// Counts what history reads hold as memory of a client's connection.
+    pub fn counting_in(mut self, account: Option<Arc<Account>>) -> Self {
+        self.account = account;
+        self
     }
 
     /// Adds a watch. Returns its id in this feed, and the revision at which it was created.
@@ -189,16 +213,17 @@ impl Feed {
             && let Some(subscription) = self.waiting.pop_front()
         {
             if let Rejoin::History { next } = self.watches.hub.rejoin(&subscription) {
-                let read = read_history(Arc::clone(&self.watches), subscription.selector.clone(), next);
+                let selector = subscription.selector.clone();
+                let read = detached(read_history(Arc::clone(&self.watches), self.account.clone(), selector, next));
                 self.reading = Some((subscription, read.boxed()));
             }
         }
     }
 
-    fn finish_read(&mut self, read: Result<Read, WatchError>) {
+    fn finish_read(&mut self, read: Result<HeldRead, WatchError>) {
         if let Some((subscription, _)) = self.reading.take() {
             match read {
-                Ok(Read { batch, next }) => subscription.deliver(batch, next),
+                Ok(HeldRead { read: Read { batch, next }, .. }) => subscription.deliver(batch, next),
                 Err(error) => subscription.end(error),
             }
         }
@@ -216,10 +241,31 @@ impl Drop for Feed {
     }
 }
 
+/// Runs a read in a task of its own. A feed is not polled while its client reads nothing, and would keep a permit that all
+/// other feeds need.
+async fn detached(
+    read: impl Future<Output = Result<HeldRead, WatchError>> + Send + 'static,
+) -> Result<HeldRead, WatchError> {
+    AbortOnDropHandle::new(tokio::spawn(read)).await.unwrap_or(Err(WatchError::Stopped))
+}
+
 /// Reads history on a blocking thread. The number of such reads is bounded over all feeds.
-async fn read_history(watches: Arc<Watches>, selector: Selector, next: i64) -> Result<Read, WatchError> {
-    let _permit = watches.readers.acquire().await.map_err(|_| WatchError::Stopped)?;
+async fn read_history(
+    watches: Arc<Watches>,
+    account: Option<Arc<Account>>,
+    selector: Selector,
+    next: i64,
+) -> Result<HeldRead, WatchError> {
+    let permit = match &account {
+        Some(account) => account.history_read().await,
+        None => None,
+    };
+
+    let _reader = watches.readers.acquire().await.map_err(|_| WatchError::Stopped)?;
     let engine = Arc::clone(&watches.engine);
     let read = tokio::task::spawn_blocking(move || history::read(&engine, &selector, next));
-    read.await.unwrap_or(Err(WatchError::Stopped))
+    let read = read.await.unwrap_or(Err(WatchError::Stopped))?;
+
+    let bytes = read.batch.events.iter().map(|event| event.encoded_len()).sum();
+    Ok(HeldRead { read, _permit: permit, _charge: account.map(|account| account.charge(bytes)) })
 }

@@ -1,9 +1,10 @@
 """The memory of the store's open calls. Without its budget, each of these loads exceeds the cap on memory."""
 
 import socket
-from contextlib import ExitStack
+import time
+from contextlib import ExitStack, suppress
 
-from http2 import END_HEADERS, END_STREAM, FRAME_BYTES, HEADERS, Connection, hpack_string, request_headers
+from http2 import END_HEADERS, END_STREAM, FRAME_BYTES, HEADERS, WINDOW_UPDATE, Connection, Stream, hpack_string, request_headers
 from inventory import value
 from servers import Server, running, small_store_member
 from trials import Trial, scenario
@@ -11,6 +12,7 @@ from trials import Trial, scenario
 from cases.store_load import PREFIX, call, framed, open_call, proto_field, put, stalled_client
 
 BATCH = 500
+MIB = 1 << 20
 GIB = 1 << 30
 CLOSED = "closed the client connection that held the most"
 
@@ -23,6 +25,16 @@ def watch(connection: Connection, streams: int) -> list[str]:
         connection.send(stream, framed(proto_field(1, proto_field(1, b"a"))))
         opened.append(stream)
     return [connection.refusal(stream) for stream in opened]
+
+
+def send_all(connection: Connection, stream: Stream, data: bytes) -> None:
+    """Stops if the server ends the stream."""
+    for start in range(0, len(data), FRAME_BYTES):
+        frame = data[start:start + FRAME_BYTES]
+        connection.receive_until(lambda: stream.end or min(connection.window, stream.window) >= len(frame))
+        if stream.end:
+            return
+        connection.send(stream, frame)
 
 
 def check_bystander(server: Server, bystander: Connection) -> None:
@@ -48,20 +60,15 @@ def watch_streams_of_one_connection(_trial: Trial) -> None:
 
 @scenario
 def unfinished_requests_of_many_connections(_trial: Trial) -> None:
-    sent_bytes = 64 * FRAME_BYTES
     calls_per_connection = 200
     with running(small_store_member) as server, ExitStack() as stack:
         bystander = Connection(stack.enter_context(server.connect()))
-        for _ in range(3 * GIB // 2 // (calls_per_connection * sent_bytes)):
+        for _ in range(3 * GIB // 2 // (calls_per_connection * MIB)):
             connection = Connection(stack.enter_context(server.connect()))
-            try:
+            with suppress(ConnectionError):
                 for _ in range(calls_per_connection):
                     stream = open_call(connection, "KV/Put")
-                    connection.send(stream, PREFIX.pack(sent_bytes + 1))
-                    for _ in range(sent_bytes // FRAME_BYTES):
-                        connection.send(stream, b"x" * FRAME_BYTES)
-            except ConnectionError:
-                continue
+                    send_all(connection, stream, PREFIX.pack(MIB + 1) + bytes(MIB))
         check_bystander(server, bystander)
 
 
@@ -73,12 +80,10 @@ def unread_small_responses_of_many_connections(_trial: Trial) -> None:
         bystander = Connection(stack.enter_context(server.connect()))
         for _ in range(3 * GIB // 2 // (4 * BATCH * response_bytes)):
             connection = stalled_client(server, stack)
-            try:
+            with suppress(ConnectionError):
                 for _ in range(4):
                     streams = [call(connection, "KV/Range", proto_field(1, b"a")) for _ in range(BATCH)]
                     assert not any(map(connection.refusal, streams))
-            except ConnectionError:
-                continue
         check_bystander(server, bystander)
 
 
@@ -91,9 +96,91 @@ def unread_errors_end_their_connection(_trial: Trial) -> None:
         bystander = Connection(stack.enter_context(server.connect()))
         connection = Connection(stack.enter_context(server.connect()))
         connection.transport.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-        try:
+        with suppress(ConnectionError):
             for number in range(2 * value("store:STREAMS_PER_CONNECTION")):
                 connection.send_frame(HEADERS, END_HEADERS | END_STREAM, 2 * number + 1, block)
-        except ConnectionError:
-            pass
         check_bystander(server, bystander)
+
+
+@scenario
+def burst_of_large_requests_keeps_its_connection(_trial: Trial) -> None:
+    """All calls are open before the first has sent anything."""
+    with running(small_store_member) as server, ExitStack() as stack:
+        connection = Connection(stack.enter_context(server.connect()))
+        streams = [open_call(connection, "KV/Put") for _ in range(600)]
+        for stream in streams:
+            send_all(connection, stream, PREFIX.pack(MIB + 1) + bytes(MIB))
+
+        assert connection.is_open()
+        assert {stream.end for stream in streams} == {"", "RESOURCE_EXHAUSTED"}
+
+
+@scenario
+def json_requests_that_claim_to_be_grpc(_trial: Trial) -> None:
+    headers = {**request_headers("POST", "/v3/kv/put"), "content-type": "application/grpc"}
+    with running(small_store_member) as server, ExitStack() as stack:
+        connection = Connection(stack.enter_context(server.connect()))
+        for _ in range(500):
+            send_all(connection, connection.open(headers, has_body=True), bytes(3 * MIB))
+        assert connection.is_open()
+
+
+@scenario
+def requests_behind_unread_responses(_trial: Trial) -> None:
+    with running(small_store_member) as server, ExitStack() as stack:
+        bystander = Connection(stack.enter_context(server.connect()))
+        for _ in range(200):
+            connection = Connection(stack.enter_context(server.connect()), window=0)
+            with suppress(ConnectionError):
+                for _ in range(4):
+                    stream = open_call(connection, "Watch/Watch")
+                    connection.send(stream, framed(proto_field(1, proto_field(1, b"a"))))
+                    connection.is_open()
+                    send_all(connection, stream, bytes(1_900_000))
+        check_bystander(server, bystander)
+
+
+@scenario
+def watches_of_long_keys(_trial: Trial) -> None:
+    with running(small_store_member) as server, ExitStack() as stack:
+        connection = Connection(stack.enter_context(server.connect()))
+        stream = open_call(connection, "Watch/Watch")
+        for number in range(1500):
+            send_all(connection, stream, framed(proto_field(1, proto_field(1, b"%d" % number + bytes(MIB // 2)) + proto_field(2, b"z" * (MIB // 2)))))
+            if stream.end:
+                break
+        connection.receive_until(lambda: stream.end or b"too many requests" in stream.body)
+
+
+@scenario
+def large_event_for_many_streams_of_a_slow_client(_trial: Trial) -> None:
+    """Once as it happens, and once from the history after a restart."""
+    streams = 1200
+
+    def read_events(connection: Connection) -> None:
+        buffer = bytearray(MIB)
+        left = streams * MIB
+        while left > 0:
+            received = connection.transport.recv_into(buffer)
+            assert received, f"disconnected with {left >> 20} MiB left"
+            left -= received
+            time.sleep(received / (200 * MIB))
+
+    def connect(server: Server, stack: ExitStack) -> Connection:
+        connection = Connection(stack.enter_context(server.connect()), window=2 * MIB)
+        connection.send_frame(WINDOW_UPDATE, 0, 0, (GIB // 2).to_bytes(4, "big"))
+        return connection
+
+    with running(small_store_member) as server, ExitStack() as stack:
+        connection = connect(server, stack)
+        assert not any(watch(connection, streams))
+        put(server, b"a", MIB)
+        read_events(connection)
+
+        server.kill()
+        server.start()
+        connection = connect(server, stack)
+        from_revision_2 = b"\x18\x02"
+        for _ in range(streams):
+            connection.send(open_call(connection, "Watch/Watch"), framed(proto_field(1, proto_field(1, b"a") + from_revision_2)))
+        read_events(connection)

@@ -189,11 +189,13 @@ impl Call {
         let message = responses.next().await?.ok_or_else(|| Status::internal("the call ended without a response"))?;
         responses.next().await?; // reads the final status
         let text = Value::to_string(&decode(&self.method.output(), message)?);
-        let body = match reserved {
-            Some(reserved) => hold_until_sent(Body::from(text), reserved),
-            None => Body::from(text),
-        };
-        Ok((StatusCode::OK, [(header::CONTENT_TYPE, "application/json")], body).into_response())
+        let mut response =
+            (StatusCode::OK, [(header::CONTENT_TYPE, "application/json")], Body::from(text)).into_response();
+        if let Some(reserved) = reserved {
+            response.extensions_mut().insert(reserved.clone());
+            response = response.map(|body| hold_until_sent(body, reserved));
+        }
+        Ok(response)
     }
 
     /// Writes a streaming response, one object per line. Waits for the first message, so that a rejected stream gets
