@@ -1,5 +1,6 @@
 """The memory of the store's open calls. Without its budget, each of these loads exceeds the cap on memory."""
 
+import select
 import socket
 import time
 from contextlib import ExitStack, suppress
@@ -28,9 +29,10 @@ def watch(connection: Connection, streams: int) -> list[str]:
 
 
 def send_all(connection: Connection, stream: Stream, data: bytes) -> None:
-    """Stops if the server ends the stream."""
+    """Stops if the server ends the stream. It closes a connection that sends a thousand frames to such streams."""
     for start in range(0, len(data), FRAME_BYTES):
         frame = data[start:start + FRAME_BYTES]
+        connection.receive_until(lambda: not select.select([connection.transport], [], [], 0)[0])
         connection.receive_until(lambda: stream.end or min(connection.window, stream.window) >= len(frame))
         if stream.end:
             return
@@ -109,7 +111,9 @@ def burst_of_large_requests_keeps_its_connection(_trial: Trial) -> None:
         connection = Connection(stack.enter_context(server.connect()))
         streams = [open_call(connection, "KV/Put") for _ in range(600)]
         for stream in streams:
-            send_all(connection, stream, PREFIX.pack(MIB + 1) + bytes(MIB))
+            send_all(connection, stream, PREFIX.pack(MIB + 1) + bytes(8 * FRAME_BYTES))
+            assert connection.is_open()
+            send_all(connection, stream, bytes(MIB - 8 * FRAME_BYTES))
 
         assert connection.is_open()
         assert {stream.end for stream in streams} == {"", "RESOURCE_EXHAUSTED"}
@@ -121,7 +125,10 @@ def json_requests_that_claim_to_be_grpc(_trial: Trial) -> None:
     with running(small_store_member) as server, ExitStack() as stack:
         connection = Connection(stack.enter_context(server.connect()))
         for _ in range(500):
-            send_all(connection, connection.open(headers, has_body=True), bytes(3 * MIB))
+            stream = connection.open(headers, has_body=True)
+            # A refusal arrives with the response to a ping.
+            assert connection.is_open()
+            send_all(connection, stream, bytes(3 * MIB))
         assert connection.is_open()
 
 
