@@ -11,6 +11,10 @@ pub use crate::compat::limits::*;
 pub const SESSION_BEAT: Duration = Duration::from_secs(1);
 /// Lease renewal interval of an agent in a large cluster that cannot open a session.
 pub(crate) const LARGE_CLUSTER_RENEW: Duration = Duration::from_secs(15);
+/// An agent of a large cluster looks for a better server after a random time between these two. That spreads the moves
+/// of 5,000 agents to about 15 a second, a tenth of what a server admits after a failover.
+pub(crate) const REBALANCE_EARLIEST: Duration = Duration::from_secs(60);
+pub(crate) const REBALANCE_LATEST: Duration = Duration::from_secs(300);
 /// Nodes of one process that join concurrently. Without a limit, thousands of simulated nodes would all time out.
 pub const JOINS: usize = 32;
 /// Default maximum of pods per node: upstream's default, and a /24 holds 254 addresses.

@@ -136,22 +136,46 @@ async fn attempt<'a>(
     (endpoint, is_first, admitted)
 }
 
+/// Makes one attempt to connect to a server that responds to a `GET` of `ready_path` with success.
+pub(super) async fn dial_ready(
+    endpoint: &Endpoint,
+    tls: &Arc<rustls::ClientConfig>,
+    server_name: Option<&str>,
+    gate: Option<&dyn Gate>,
+    timeouts: Timeouts,
+    ready_path: &'static str,
+) -> Result<Dialed, DialError> {
+    let mut dialed = connect(endpoint.clone(), Arc::clone(tls), server_name, timeouts).await?;
+    if let Some(gate) = gate {
+        dialed = pass(gate, dialed, timeouts).await?;
+    }
+
+    let status = get(&mut dialed, ready_path, timeouts).await?.status;
+    if !status.is_success() {
+        return Err(DialError::Refused(endpoint.clone(), format!("it is not ready: HTTP status {status}")));
+    }
+    Ok(dialed)
+}
+
 async fn pass(gate: &dyn Gate, mut dialed: Dialed, timeouts: Timeouts) -> Result<Dialed, DialError> {
-    let endpoint = dialed.endpoint.clone();
-    let mut request = Request::new(SendBody::default());
-    *request.uri_mut() = Uri::from_static(gate.path());
-    super::aim(&mut request, &endpoint).map_err(|_| DialError::Name(endpoint.clone()))?;
-
-    let response = tokio::select! {
-        biased;
-        response = send(&mut dialed.sender, request) => response.map_err(|source| DialError::Request(endpoint.clone(), source)),
-        _ = &mut dialed.protocol => Err(DialError::Refused(endpoint.clone(), "it has closed the connection".to_owned())),
-        () = clock::sleep(timeouts.dial()) => Err(DialError::Timeout(endpoint.clone(), timeouts.dial())),
-    }?;
-
-    gate.check(&endpoint, &response).map_err(|reason| DialError::Refused(endpoint, reason))?;
+    let response = get(&mut dialed, gate.path(), timeouts).await?;
+    gate.check(&dialed.endpoint, &response).map_err(|reason| DialError::Refused(dialed.endpoint.clone(), reason))?;
     dialed.response = Some(response);
     Ok(dialed)
+}
+
+async fn get(dialed: &mut Dialed, path: &'static str, timeouts: Timeouts) -> Result<GateResponse, DialError> {
+    let endpoint = dialed.endpoint.clone();
+    let mut request = Request::new(SendBody::default());
+    *request.uri_mut() = Uri::from_static(path);
+    super::aim(&mut request, &endpoint).map_err(|_| DialError::Name(endpoint.clone()))?;
+
+    tokio::select! {
+        biased;
+        response = send(&mut dialed.sender, request) => response.map_err(|source| DialError::Request(endpoint, source)),
+        _ = &mut dialed.protocol => Err(DialError::Refused(endpoint, "it has closed the connection".to_owned())),
+        () = clock::sleep(timeouts.dial()) => Err(DialError::Timeout(endpoint, timeouts.dial())),
+    }
 }
 
 async fn send(

@@ -14,6 +14,7 @@ use super::dial::{Dialed, Protocol, dial_any};
 use super::drain::Drained;
 use super::gate::Gate;
 use super::ping::PingTimer;
+use super::standby::{Move, Prepared, Standby};
 use super::timeouts::Timeouts;
 use super::{Command, Endpoint, Live, Options, State};
 use crate::limits;
@@ -31,9 +32,14 @@ pub(super) struct Driver {
     timeouts: Timeouts,
     /// Ping timer of the live connection, or of the last one.
     beat: PingTimer,
+    standby: Standby,
+    /// The connection that a move has prepared, between the end of the old one and its own use.
+    successor: Option<Box<Dialed>>,
 }
 
 const RENEWED: &str = "the certificate was renewed";
+const MOVED: &str = "moving to another server, to balance their load";
+const UNKNOWN: &str = "it is not among the known servers";
 
 /// How a connection ended.
 struct End {
@@ -75,6 +81,8 @@ impl Driver {
             next_id: 1,
             timeouts: Timeouts::FIRST,
             beat: PingTimer::default(),
+            standby: Standby::default(),
+            successor: None,
         }
     }
 
@@ -83,7 +91,11 @@ impl Driver {
         let mut backoff = Backoff::new(limits::REDIAL_FIRST, limits::REDIAL_MAX);
         while !self.commands.is_closed() {
             let name = self.options.server_name.as_deref();
-            match dial_any(&self.ring, &self.options.tls, name, self.gate.as_deref(), self.timeouts()).await {
+            let dialed = match self.successor.take() {
+                Some(dialed) => Ok(*dialed),
+                None => dial_any(&self.ring, &self.options.tls, name, self.gate.as_deref(), self.timeouts()).await,
+            };
+            match dialed {
                 Ok(dialed) => {
                     backoff.reset();
                     if let (Some(gate), Some(response)) = (&self.gate, &dialed.response) {
@@ -151,8 +163,10 @@ impl Driver {
                     Some(command) => if let Some(why) = self.execute(command, id, &endpoint) { break End::left(why) },
                     None => break End::left("not used any more"),
                 },
+                prepared = self.standby.prepared() => if self.accept(*prepared) { break End::left(MOVED) },
             }
         };
+        self.standby = Standby::default();
         if silence {
             self.timeouts.silence();
             activity.cut(); // nothing more will arrive: fail the pending requests now
@@ -167,7 +181,27 @@ impl Driver {
         self.current.send_replace(None);
         tracing::info!(%endpoint, why, "left server");
         self.put_last(&endpoint);
-        why != RENEWED
+        why != RENEWED && why != MOVED
+    }
+
+    fn prepare(&mut self, request: Move) {
+        if !self.ring.contains(&request.endpoint) {
+            // The caller may have stopped waiting.
+            let _ = request.outcome.send(Err(UNKNOWN.to_owned()));
+            return;
+        }
+        let timeouts = self.timeouts();
+        self.standby.start(request, &self.options, self.gate.clone(), timeouts);
+    }
+
+    /// Returns true if the prepared connection is to replace the live one. Its server may have been removed meanwhile.
+    fn accept(&mut self, Prepared { dialed, outcome }: Prepared) -> bool {
+        let is_server = self.ring.contains(&dialed.endpoint);
+        if is_server {
+            self.successor = Some(Box::new(dialed));
+        }
+        let _ = outcome.send(if is_server { Ok(()) } else { Err(UNKNOWN.to_owned()) });
+        is_server
     }
 
     /// Drives the connection's protocol in a separate task. The receiver gets the reason why it ended.
@@ -203,6 +237,10 @@ impl Driver {
                 self.beat.set(beat);
                 None
             }
+            Command::Move(request) => {
+                self.prepare(*request);
+                None
+            }
             Command::Endpoints(endpoints) => {
                 self.replace_ring(endpoints);
                 (!self.ring.contains(endpoint)).then_some("it is not a server any more")
@@ -230,7 +268,7 @@ impl Driver {
         let until = clock::now() + delay;
         loop {
             match clock::timeout(until.saturating_duration_since(clock::now()), self.commands.recv()).await {
-                Ok(Some(Command::Abandon(_))) => (),
+                Ok(Some(Command::Abandon(_) | Command::Move(_))) => (),
                 Ok(Some(Command::Beat(beat))) => self.beat.set(beat),
                 Ok(Some(Command::Tls(tls))) => return self.options.tls = tls,
                 Ok(Some(Command::Endpoints(endpoints))) => return self.replace_ring(endpoints),

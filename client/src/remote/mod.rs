@@ -15,6 +15,7 @@ mod endpoint;
 #[doc(hidden)]
 pub mod gate;
 mod ping;
+mod standby;
 mod timeouts;
 pub mod tls;
 pub mod unverified;
@@ -33,7 +34,7 @@ use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::Incoming;
 use hyper::client::conn::http2::SendRequest;
 use pintle_base::{clock, task};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tower::util::MapResponse;
 use tower::{BoxError, Service};
 
@@ -124,6 +125,7 @@ enum Command {
     Endpoints(Vec<Endpoint>),
     Tls(Arc<rustls::ClientConfig>),
     Beat(Duration),
+    Move(Box<standby::Move>),
 }
 
 /// The connection. Cheap to clone; a tower service for any body, always ready: requests wait for a live connection.
@@ -193,6 +195,20 @@ impl Connection {
         {
             tracing::debug!("the connection is closed already");
         }
+    }
+
+    /// Internal. Moves to `endpoint`, once it has responded to a `GET` of `ready_path` with success. Until then, and if
+    /// it does not, the live connection stays in use.
+    ///
+    /// # Errors
+    /// The reason why the connection has not moved.
+    #[doc(hidden)]
+    pub async fn move_to(&self, endpoint: Endpoint, ready_path: &'static str) -> Result<(), String> {
+        let (outcome, moved) = oneshot::channel();
+        let request = standby::Move { endpoint, ready_path, outcome };
+        // If the driver has stopped, this drops the sender.
+        let _ = self.commands.send(Command::Move(Box::new(request))).await;
+        moved.await.unwrap_or_else(|_| Err("there is no live connection, or it was replaced".to_owned()))
     }
 
     /// Uses `tls` (a renewed certificate) from now on, on a new connection.

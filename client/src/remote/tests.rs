@@ -48,8 +48,8 @@ impl Authority {
     }
 }
 
-/// A server that responds with its name, at `/watch` with a body that never ends, and at `/flood` with endless data. Its
-/// connections die with it.
+/// A server that responds with its name, at `/watch` with a body that never ends, at `/flood` with endless data, and at
+/// `/unready` with an error. Its connections die with it.
 struct Server {
     address: SocketAddr,
     group: task::Group,
@@ -74,6 +74,11 @@ impl Server {
                             let frames =
                                 futures::stream::repeat_with(|| Ok(Frame::data(Bytes::from(vec![0; 1 << 16]))));
                             return Ok(Response::new(BodyExt::boxed(StreamBody::new(frames))));
+                        }
+                        if request.uri().path() == "/unready" {
+                            let mut response = Response::new(BodyExt::boxed(Full::new(Bytes::new())));
+                            *response.status_mut() = http::StatusCode::INTERNAL_SERVER_ERROR;
+                            return Ok(response);
                         }
                         let bearer = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
                         let text = format!("{name} {} {}", request.uri().path(), bearer.unwrap_or("-"));
@@ -369,4 +374,68 @@ async fn server_that_the_gate_refuses_is_skipped_with_the_reason() {
 
     let failures = dial(&[a.address.into()]).await.err().expect("a is refused");
     assert_eq!(failures.texts, [format!("{} is not used: it is another", a.address)]);
+}
+
+/// Connects to `first`, and then learns of `others`.
+async fn connect_to(
+    first: &Server,
+    others: &[SocketAddr],
+    gate: Option<Arc<dyn Gate>>,
+    authority: &Authority,
+    group: &task::Group,
+) -> Connection {
+    let options = Options::new(vec![first.address.into()], authority.client_config());
+    let connection = Connection::start_with_gate(options, gate, group).expect("starts");
+    ask_again(&connection).await;
+
+    let all = std::iter::once(&first.address).chain(others).map(|address| Endpoint::from(*address));
+    connection.set_endpoints(all.collect()).await;
+    connection
+}
+
+#[tokio::test]
+async fn move_loses_no_request() {
+    let (authority, group) = (Authority::new(), task::Group::new("client"));
+    let (a, b) = (Server::start("a", &authority).await, Server::start("b", &authority).await);
+    let connection = connect_to(&a, &[b.address], None, &authority, &group).await;
+    // With this beat, a lost connection is followed by a pause that most requests would not outlast.
+    connection.set_beat(limits::KEEP_ALIVE_INTERVAL * limits::TIMEOUT_FACTOR_MAX).await;
+
+    for (target, response) in [(&b, "b /where -"), (&a, "a /where -")].repeat(5) {
+        let requests = async { while ask(&connection).await.expect("a response") != response {} };
+        let both = async { tokio::join!(connection.move_to(target.address.into(), "/ready"), requests) };
+        let (moved, ()) = clock::timeout(DEADLINE, both).await.expect("in time");
+        assert_eq!(moved, Ok(()));
+    }
+    group.stop(DEADLINE).await.expect("client stops");
+}
+
+#[tokio::test]
+async fn failed_move_keeps_the_live_connection() {
+    let (authority, group) = (Authority::new(), task::Group::new("client"));
+    let live = Server::start("a", &authority).await;
+    let admitted = Server::start("a2", &authority).await;
+    let unknown = Server::start("a3", &authority).await;
+    let foreign = Server::start("b", &authority).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
+    let silent = listener.local_addr().expect("address");
+
+    let others = [admitted.address, foreign.address, silent];
+    let connection = connect_to(&live, &others, Some(Arc::new(OnlyServer("a"))), &authority, &group).await;
+    let mut current = connection.current();
+    current.mark_unchanged();
+
+    let cases = [
+        (admitted.address, "/unready", "it is not ready"),
+        (unknown.address, "/ready", "not among the known servers"),
+        (foreign.address, "/ready", "it is another"),
+        (silent, "/ready", "did not respond"),
+    ];
+    for (target, path, expected) in cases {
+        let reason = connection.move_to(target.into(), path).await.expect_err("it stays");
+        assert!(reason.contains(expected), "{reason}");
+        assert_eq!(ask(&connection).await.expect("a response"), "a /where -");
+    }
+    assert!(!current.has_changed().expect("the driver runs"));
+    group.stop(DEADLINE).await.expect("client stops");
 }

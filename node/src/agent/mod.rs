@@ -10,6 +10,7 @@ mod credentials;
 mod dataplane;
 pub(crate) mod history;
 mod networking;
+mod rebalance;
 mod resolvers;
 mod servers;
 
@@ -175,11 +176,18 @@ impl Agent {
         self.start_node(&views.nodes, &views.pods);
         let follow = servers::follow(views.slices.clone(), Arc::clone(&self.options), self.connection.clone());
         self.group.spawn_until_stopped("servers", follow);
+        self.start_rebalancing(&views);
         self.start_network(&views, &mut network).await;
         self.start_plugins(&views.nodes).await;
         context.send_replace(Some(self.start_pods(&views, restored.config_maps, restored.secrets, &network).await));
         self.options.upgrade.publish(&self.options.node_name, &self.client, &views.nodes, &self.readiness);
         self.follow_range(&views.nodes, network).await;
+    }
+
+    fn start_rebalancing(&self, views: &Views) {
+        let options = Arc::clone(&self.options);
+        let rebalance = rebalance::run(views.slices.clone(), options, self.connection.clone(), self.pace.subscribe());
+        self.group.spawn_until_stopped("rebalance", rebalance);
     }
 
     /// Starts credential renewal. Returns the sender through which it receives the pods' context later.

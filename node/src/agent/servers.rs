@@ -162,7 +162,7 @@ async fn reachable(listed: &BTreeSet<SocketAddr>, known: &BTreeSet<SocketAddr>) 
 }
 
 /// The addresses in those `slices` of the default namespace that belong to the Service `kubernetes`.
-fn addresses(slices: &[Arc<EndpointSlice>]) -> BTreeSet<SocketAddr> {
+pub(super) fn addresses(slices: &[Arc<EndpointSlice>]) -> BTreeSet<SocketAddr> {
     let mut found = BTreeSet::new();
     for slice in slices {
         let service = slice.metadata.labels.as_ref().and_then(|labels| labels.get("kubernetes.io/service-name"));

@@ -1,0 +1,148 @@
+//! Spreads the agents of a large cluster evenly over the servers, also after failovers have gathered them on one.
+//!
+//! Each agent ranks the servers by a hash of its node's name and their address (rendezvous hashing), and moves to the
+//! first that is ready. That needs no coordination, and a server that comes or goes moves only its own share.
+//!
+//! Invariant: an agent only moves up in its ranking, so it cannot move back and forth between working servers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use pintle_base::{clock, rng};
+use pintle_client::remote::Endpoint;
+use pintle_client::{Connection, SharedReflector};
+use sha2::{Digest, Sha256};
+use tokio::sync::watch;
+
+use super::servers;
+use crate::machine::lease::Pace;
+use crate::options::NodeOptions;
+use crate::readiness::API_READY_PATH;
+use crate::{join, limits};
+
+/// Runs for ever.
+pub(super) async fn run(
+    slices: SharedReflector<EndpointSlice>,
+    options: Arc<NodeOptions>,
+    connection: Connection,
+    pace: watch::Receiver<Pace>,
+) {
+    let Ok(configured) = join::endpoints(&options.servers) else { return };
+    let mut server = connection.current();
+    loop {
+        let current = server.borrow_and_update().clone();
+        match clock::timeout(random_delay(), server.changed()).await {
+            // After a failover, the servers have enough to do.
+            Ok(Ok(())) => continue,
+            Ok(Err(_)) => return,
+            Err(_) => (),
+        }
+
+        // One server carries a small cluster easily, and its short timeouts leave less room for a move.
+        let is_large = pace.borrow().renew >= limits::LARGE_CLUSTER_RENEW;
+        let Some(current) = current.filter(|_| is_large) else { continue };
+
+        let listed = servers::addresses(&slices.in_namespace("default"));
+        let known =
+            if listed.is_empty() { configured.clone() } else { listed.into_iter().map(Endpoint::from).collect() };
+        move_to_first(&connection, preferred(&options.node_name, known, &current)).await;
+    }
+}
+
+fn random_delay() -> Duration {
+    let spread = limits::REBALANCE_LATEST - limits::REBALANCE_EARLIEST;
+    limits::REBALANCE_EARLIEST + rng::jitter(spread, 1.0) - spread
+}
+
+async fn move_to_first(connection: &Connection, servers: Vec<Endpoint>) {
+    for endpoint in servers {
+        match connection.move_to(endpoint.clone(), API_READY_PATH).await {
+            Ok(()) => return,
+            Err(reason) => tracing::debug!(%endpoint, reason, "cannot move to the preferred server"),
+        }
+    }
+}
+
+/// Returns the `servers` that `node` prefers to `current`, the best first.
+fn preferred(node: &str, mut servers: Vec<Endpoint>, current: &Endpoint) -> Vec<Endpoint> {
+    servers.sort_by_cached_key(|server| Sha256::digest(format!("{node} {server}")).to_vec());
+
+    // Behind a name or a load balancer, the current server is unknown. If agents then tried every server, all would
+    // gather on those that they reach directly.
+    let better = servers.iter().position(|server| server == current).unwrap_or(1);
+    servers.truncate(better);
+    servers
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    const NODES: usize = 3000;
+
+    fn server(number: usize) -> Endpoint {
+        format!("10.0.0.{number}").parse().expect("an endpoint")
+    }
+
+    /// Lets each node make its move, and returns how many did.
+    fn rebalance(placement: &mut [Endpoint], known: &[Endpoint], ready: &[Endpoint]) -> usize {
+        let mut moves = 0;
+        for (number, current) in placement.iter_mut().enumerate() {
+            let candidates = preferred(&format!("node-{number}"), known.to_vec(), current);
+            if let Some(target) = candidates.into_iter().find(|server| ready.contains(server)) {
+                *current = target;
+                moves += 1;
+            }
+        }
+        moves
+    }
+
+    #[track_caller]
+    fn assert_even(placement: &[Endpoint], servers: usize) {
+        let mut counts: BTreeMap<&Endpoint, usize> = BTreeMap::new();
+        for server in placement {
+            *counts.entry(server).or_default() += 1;
+        }
+        let share = NODES / servers;
+        assert_eq!(counts.len(), servers);
+        assert!(counts.values().all(|count| count.abs_diff(share) < share / 10), "{counts:?}");
+    }
+
+    #[test]
+    fn agents_spread_evenly_and_then_stay() {
+        let servers = [1, 2, 3].map(server);
+        let mut placement = vec![server(1); NODES];
+        rebalance(&mut placement, &servers, &servers);
+        assert_even(&placement, 3);
+        assert_eq!(rebalance(&mut placement, &servers, &servers), 0);
+    }
+
+    #[test]
+    fn server_that_becomes_ready_moves_only_its_own_share() {
+        let servers = [1, 2, 3].map(server);
+        let mut placement = vec![server(1); NODES];
+        rebalance(&mut placement, &servers, &servers[..2]);
+        assert_even(&placement, 2);
+
+        let moves = rebalance(&mut placement, &servers, &servers);
+        assert_even(&placement, 3);
+        assert_eq!(moves, placement.iter().filter(|current| **current == server(3)).count());
+    }
+
+    #[test]
+    fn agents_behind_a_load_balancer_do_not_gather_on_the_one_reachable_server() {
+        let servers = [1, 2, 3].map(server);
+        let mut placement = vec![server(100); NODES];
+        let moves = rebalance(&mut placement, &servers, &servers[..1]);
+        assert!(moves.abs_diff(NODES / 3) < NODES / 30, "{moves}");
+    }
+
+    #[test]
+    fn delay_is_within_its_limits() {
+        let range = limits::REBALANCE_EARLIEST..=limits::REBALANCE_LATEST;
+        assert!((0..1000).all(|_| range.contains(&random_delay())));
+    }
+}
