@@ -269,5 +269,6 @@ BENCH_STORE ?=
 bench-store: setup-tools unpacked ## Benchmark the packaged store against etcd 3.7 (BENCH_ETCD=/path/to/etcd, BENCH_STORE=--quick); writes docs/reference/benchmarks/store.md
 	$(BENCH_SCRIPTS)/save-results --page docs/.store.md store target/unpacked/pintle bench store --against $(BENCH_ETCD) $(BENCH_STORE) --svg docs/reference/bench-store.svg --markdown docs/.store.md
 
-bench-clients: setup-tools unpacked ## Benchmark the packaged store against etcd 3.7 through etcd's Go client (BENCH_CLIENTS="-only queue"); needs root and Go
-	$(PACKAGED) $(BENCH_SCRIPTS)/bench-clients $(BENCH_CLIENTS)
+bench-clients: setup-tools unpacked ## Benchmark the package against etcd 3.7 and kube-apiserver through their Go clients; needs root and Go
+	$(PACKAGED) $(BENCH_SCRIPTS)/bench-clients store
+	$(PACKAGED) $(BENCH_SCRIPTS)/bench-clients api

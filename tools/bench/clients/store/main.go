@@ -15,6 +15,8 @@ import (
 	"slices"
 	"syscall"
 	"time"
+
+	"pintle.test/bench/internal/measure"
 )
 
 type options struct {
@@ -78,7 +80,8 @@ func compare(ctx context.Context, opts options) error {
 		return fmt.Errorf("no row matches %q", opts.only)
 	}
 
-	if err := printHeader(opts); err != nil {
+	programs := []string{opts.systems[0].command[0], opts.systems[1].command[0]}
+	if err := measure.PrintHeader(programs, "etcd", opts.runs, opts.duration); err != nil {
 		return err
 	}
 	for _, s := range selected {
@@ -112,20 +115,10 @@ func runScenario(ctx context.Context, opts options, s scenario) error {
 			continue
 		}
 
-		var results [2][]result
-		for run := range opts.runs {
-			for turn := range clusters {
-				which := (run + turn) % len(clusters)
-				c := clusters[which]
-				log.Printf("%s: %s, run %d of %d", w.name, c.system.name, run+1, opts.runs)
-				measured, err := measure(ctx, c, w, opts.duration)
-				if err != nil {
-					return fmt.Errorf("%q on %s: %w", w.name, c.system.name, err)
-				}
-				results[which] = append(results[which], measured)
-			}
+		run := func(system int) (measure.Result, error) { return w.run(ctx, clusters[system], opts.duration) }
+		if err := measure.Compare(w.name, [2]string{opts.systems[0].name, opts.systems[1].name}, opts.runs, run); err != nil {
+			return err
 		}
-		printRow(w, results)
 	}
 	return nil
 }
