@@ -40,6 +40,11 @@ impl Mounts {
         self.0.write().clear();
     }
 
+    /// Returns true if `path` is exactly that of a mount without authentication.
+    pub(crate) fn is_public(&self, path: &str) -> bool {
+        self.0.read().iter().any(|mount| mount.access == Access::Anybody && mount.path == path)
+    }
+
     pub(crate) fn find(&self, info: &RequestInfo) -> Option<Mount> {
         if info.is_resource {
             return None;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::future::{pending, ready};
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -15,14 +16,17 @@ use serde_json::json;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+use tower::ServiceExt;
 use tracing::instrument::WithSubscriber;
 
 use super::watches::open_on;
 use super::{Answer, DEADLINE, admin, config, eventually, free_address, harness, request, send_to, start};
 use crate::controllers::node_lease;
+use crate::endpoints::mounts::{Access, Mount};
 use crate::storage::keys;
 use crate::subresources::node_session::directory::Directory;
 use crate::subresources::node_session::limits::OVERLOAD_CHECK;
+use crate::types::{AUTHENTICATED, Body, Response, UserInfo};
 use crate::{ApiServer, hooks, limits};
 
 const EVENTS: &str = "/api/v1/namespaces/a/events";
@@ -239,6 +243,37 @@ fn informers_wait_for_queued_nodes_until_timeout() {
         assert!(timeout(OVERLOAD_CHECK * 2, &mut admitted).await.is_err(), "nodes wait for another server");
         is_overloaded.send_replace(false);
         timeout(DEADLINE, admitted).await.expect("no node waits");
+    });
+}
+
+#[test]
+fn public_mount_neither_waits_in_node_queue_nor_admits_the_connection() {
+    let cluster = Cluster::with_events(0);
+    let server = cluster.start_server();
+    let serve = |_| ready(Response::default()).boxed();
+    server.mount(Mount { path: "/history", access: Access::Anybody, serve: Arc::new(serve) });
+
+    harness().runtime.block_on(async {
+        let mut nodes = JoinSet::new();
+        for number in 0..5000 {
+            let (queue, name) = (server.node_queue(), format!("n{number}"));
+            nodes.spawn(async move { queue.serve(&name, &Default::default(), ready(()), pending::<()>()).await });
+        }
+        while server.node_queue().len() < 4000 {
+            tokio::task::yield_now().await;
+        }
+
+        let groups = vec!["system:nodes".to_owned(), AUTHENTICATED.to_owned()];
+        let connection = server.local(UserInfo { name: "system:node:late".to_owned(), groups, ..UserInfo::default() });
+        let get = |path| connection.clone().oneshot(http::Request::get(path).body(Body::empty()).expect("a request"));
+        let Ok(history) = timeout(DEADLINE, get("/history")).await.expect("it does not wait");
+        assert_eq!(history.status(), 200);
+
+        let mut next = pin!(get("/version"));
+        assert!(timeout(Duration::from_millis(300), &mut next).await.is_err(), "it waits for its turn");
+        nodes.shutdown().await;
+        let Ok(version) = timeout(DEADLINE, next).await.expect("its turn comes");
+        assert_eq!(version.status(), 200);
     });
 }
 

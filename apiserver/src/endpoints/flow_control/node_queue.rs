@@ -83,6 +83,11 @@ impl NodeQueue {
         self.has_backlog.subscribe()
     }
 
+    #[cfg(test)]
+    pub fn len(&self) -> usize {
+        self.nodes.lock().len()
+    }
+
     fn join<'a>(&'a self, node: &'a str) -> Entry<'a> {
         let mut nodes = self.nodes.lock();
         let turn = nodes.get(node).and_then(WeakShared::upgrade).unwrap_or_else(|| {

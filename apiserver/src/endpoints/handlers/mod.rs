@@ -73,14 +73,16 @@ impl Handler {
     }
 
     /// Like [`handle`](Self::handle), but queues the first requests on a node's connection. Probes pass, so that a node
-    /// can leave a server that is not ready.
+    /// can leave a server that is not ready. So do public mounts: an agent asks for the cluster's history before
+    /// anything else, and would use up its turn on that.
     pub(crate) async fn handle_in_turn(
         self: Arc<Self>,
         user: &UserInfo,
         admitted: &Admitted,
         request: Request,
     ) -> Response {
-        let waits = |_: &&str| !admitted.get() && !request::resolves_to_probe(request.uri().path());
+        let path = request.uri().path();
+        let waits = |_: &&str| !admitted.get() && !request::resolves_to_probe(path) && !self.mounts.is_public(path);
         let Some(node) = authz::node::node_name(user).filter(waits) else { return self.handle(request).await };
         let ready = self.ctx.cache.wait_until_ready();
         Box::pin(self.throttle.nodes.serve(node, admitted, ready, Arc::clone(&self).handle(request))).await
