@@ -11,10 +11,16 @@ pub use crate::compat::limits::*;
 pub const SESSION_BEAT: Duration = Duration::from_secs(1);
 /// Lease renewal interval of an agent in a large cluster that cannot open a session.
 pub(crate) const LARGE_CLUSTER_RENEW: Duration = Duration::from_secs(15);
-/// An agent of a large cluster looks for a better server after a random time between these two. That spreads the moves
-/// of 5,000 agents to about 15 a second, a tenth of what a server admits after a failover.
+/// Shortest time on one connection before an agent of a large cluster moves to a server that it prefers.
 pub(crate) const REBALANCE_EARLIEST: Duration = Duration::from_secs(60);
+/// The longest. 5,000 agents then make about 15 moves a second, a tenth of what servers admit after a failover.
 pub(crate) const REBALANCE_LATEST: Duration = Duration::from_secs(300);
+/// A server that an agent loses sooner than this after moving there may be flapping.
+pub(crate) const REBALANCE_PROVEN: Duration = Duration::from_secs(3600);
+/// The agent's next move then waits this much longer, and twice as long after each further such loss.
+pub(crate) const REBALANCE_HOLD_DOWN: Duration = Duration::from_secs(600);
+/// The longest such pause.
+pub(crate) const REBALANCE_HOLD_DOWN_MAX: Duration = Duration::from_secs(4 * 3600);
 /// Nodes of one process that join concurrently. Without a limit, thousands of simulated nodes would all time out.
 pub const JOINS: usize = 32;
 /// Default maximum of pods per node: upstream's default, and a /24 holds 254 addresses.

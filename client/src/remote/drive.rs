@@ -184,14 +184,17 @@ impl Driver {
         why != RENEWED && why != MOVED
     }
 
-    fn prepare(&mut self, request: Move) {
-        if !self.ring.contains(&request.endpoint) {
-            // The caller may have stopped waiting.
-            let _ = request.outcome.send(Err(UNKNOWN.to_owned()));
-            return;
-        }
-        let timeouts = self.timeouts();
-        self.standby.start(request, &self.options, self.gate.clone(), timeouts);
+    fn prepare(&mut self, request: Move, live: &Endpoint) {
+        let refusal = if request.endpoint == *live {
+            "it is in use already"
+        } else if !self.ring.contains(&request.endpoint) {
+            UNKNOWN
+        } else {
+            let timeouts = self.timeouts();
+            return self.standby.start(request, &self.options, self.gate.clone(), timeouts);
+        };
+        // The caller may have stopped waiting.
+        let _ = request.outcome.send(Err(refusal.to_owned()));
     }
 
     /// Returns true if the prepared connection is to replace the live one. Its server may have been removed meanwhile.
@@ -238,7 +241,7 @@ impl Driver {
                 None
             }
             Command::Move(request) => {
-                self.prepare(*request);
+                self.prepare(*request, endpoint);
                 None
             }
             Command::Endpoints(endpoints) => {

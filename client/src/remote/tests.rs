@@ -428,6 +428,7 @@ async fn failed_move_keeps_the_live_connection() {
     let cases = [
         (admitted.address, "/unready", "it is not ready"),
         (unknown.address, "/ready", "not among the known servers"),
+        (live.address, "/ready", "in use already"),
         (foreign.address, "/ready", "it is another"),
         (silent, "/ready", "did not respond"),
     ];

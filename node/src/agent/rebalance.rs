@@ -3,13 +3,15 @@
 //! Each agent ranks the servers by a hash of its node's name and their address (rendezvous hashing), and moves to the
 //! first that is ready. That needs no coordination, and a server that comes or goes moves only its own share.
 //!
-//! Invariant: an agent only moves up in its ranking, so it cannot move back and forth between working servers.
+//! Invariants: an agent only moves up in its ranking, so it cannot move back and forth between working servers. It
+//! returns less and less often to a server that passes its readiness check and then fails. An armed node never moves.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use pintle_base::{clock, rng};
+use pintle_base::clock::{self, Instant};
+use pintle_base::rng;
 use pintle_client::remote::Endpoint;
 use pintle_client::{Connection, SharedReflector};
 use sha2::{Digest, Sha256};
@@ -30,23 +32,31 @@ pub(super) async fn run(
 ) {
     let Ok(configured) = join::endpoints(&options.servers) else { return };
     let mut server = connection.current();
+    let mut hold_down = HoldDown::default();
     loop {
         let current = server.borrow_and_update().clone();
-        match clock::timeout(random_delay(), server.changed()).await {
-            // After a failover, the servers have enough to do.
-            Ok(Ok(())) => continue,
+        match clock::timeout(hold_down.remaining(clock::now()) + random_delay(), server.changed()).await {
+            // The delay starts again: after a failover, the servers have enough to do.
+            Ok(Ok(())) => {
+                hold_down.lost(clock::now());
+                continue;
+            }
             Ok(Err(_)) => return,
             Err(_) => (),
         }
 
         // One server carries a small cluster easily, and its short timeouts leave less room for a move.
         let is_large = pace.borrow().renew >= limits::LARGE_CLUSTER_RENEW;
-        let Some(current) = current.filter(|_| is_large) else { continue };
+        // A move can cost a renewal of the fencing lease. With slow disks, the lease would end before the next.
+        let is_armed = options.fencing.lock().holder.is_armed();
+        let Some(current) = current.filter(|_| is_large && !is_armed) else { continue };
 
         let listed = servers::addresses(&slices.in_namespace("default"));
         let known =
             if listed.is_empty() { configured.clone() } else { listed.into_iter().map(Endpoint::from).collect() };
-        move_to_first(&connection, preferred(&options.node_name, known, &current)).await;
+        if move_to_first(&connection, &mut server, preferred(&options.node_name, known, &current)).await {
+            hold_down.moved(clock::now());
+        }
     }
 }
 
@@ -55,12 +65,60 @@ fn random_delay() -> Duration {
     limits::REBALANCE_EARLIEST + rng::jitter(spread, 1.0) - spread
 }
 
-async fn move_to_first(connection: &Connection, servers: Vec<Endpoint>) {
-    for endpoint in servers {
+/// Returns true once the connection uses one of the `candidates`. `server` has then seen that change.
+async fn move_to_first(
+    connection: &Connection,
+    server: &mut watch::Receiver<Option<Endpoint>>,
+    candidates: Vec<Endpoint>,
+) -> bool {
+    for endpoint in candidates {
+        // After a failover, the remaining candidates may be worse than the new server.
+        if server.has_changed().unwrap_or(true) {
+            break;
+        }
         match connection.move_to(endpoint.clone(), API_READY_PATH).await {
-            Ok(()) => return,
+            Ok(()) => {
+                let is_in_use = server.wait_for(|now| now.as_ref() == Some(&endpoint));
+                // This times out if the new connection was lost at once.
+                let _ = clock::timeout(limits::REBALANCE_EARLIEST, is_in_use).await;
+                return true;
+            }
             Err(reason) => tracing::debug!(%endpoint, reason, "cannot move to the preferred server"),
         }
+    }
+    false
+}
+
+/// Delays the next move if the connection was lost soon after the last one. Pure.
+#[derive(Default)]
+struct HoldDown {
+    /// When the live connection was moved to its server.
+    moved_at: Option<Instant>,
+    /// The last pause, and its end.
+    pause: Option<(Duration, Instant)>,
+}
+
+impl HoldDown {
+    fn moved(&mut self, now: Instant) {
+        self.moved_at = Some(now);
+    }
+
+    fn lost(&mut self, now: Instant) {
+        let Some(moved_at) = self.moved_at.take() else { return };
+        if now - moved_at >= limits::REBALANCE_PROVEN {
+            self.pause = None;
+            return;
+        }
+
+        let pause = match self.pause {
+            Some((last, _)) => (last * 2).min(limits::REBALANCE_HOLD_DOWN_MAX),
+            None => limits::REBALANCE_HOLD_DOWN,
+        };
+        self.pause = Some((pause, now + pause));
+    }
+
+    fn remaining(&self, now: Instant) -> Duration {
+        self.pause.map_or(Duration::ZERO, |(_, end)| end.saturating_duration_since(now))
     }
 }
 
@@ -138,6 +196,27 @@ mod tests {
         let mut placement = vec![server(100); NODES];
         let moves = rebalance(&mut placement, &servers, &servers[..1]);
         assert!(moves.abs_diff(NODES / 3) < NODES / 30, "{moves}");
+    }
+
+    #[test]
+    fn flapping_server_is_tried_less_and_less_often_until_it_lasts() {
+        let mut hold_down = HoldDown::default();
+        let mut now = clock::now();
+        hold_down.lost(now);
+        assert_eq!(hold_down.remaining(now), Duration::ZERO, "an ordinary failover");
+
+        let mut minutes_after = |lasts: Duration| {
+            now += hold_down.remaining(now);
+            hold_down.moved(now);
+            now += lasts;
+            // A failover may take several attempts.
+            hold_down.lost(now);
+            hold_down.lost(now);
+            hold_down.remaining(now).as_secs() / 60
+        };
+        assert_eq!([Duration::from_secs(60); 7].map(&mut minutes_after), [10, 20, 40, 80, 160, 240, 240]);
+        assert_eq!(minutes_after(limits::REBALANCE_PROVEN), 0);
+        assert_eq!(minutes_after(Duration::from_secs(60)), 10);
     }
 
     #[test]
