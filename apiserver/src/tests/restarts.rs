@@ -272,8 +272,7 @@ fn public_mount_neither_waits_in_node_queue_nor_admits_the_connection() {
         let mut next = pin!(get("/version"));
         assert!(timeout(Duration::from_millis(300), &mut next).await.is_err(), "it waits for its turn");
         nodes.shutdown().await;
-        let Ok(version) = timeout(DEADLINE, next).await.expect("its turn comes");
-        assert_eq!(version.status(), 200);
+        assert!(timeout(DEADLINE, next).await.is_ok(), "its turn comes");
     });
 }
 

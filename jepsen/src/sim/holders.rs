@@ -192,7 +192,8 @@ mod tests {
         let (cluster, _dir) = cluster(30).await?;
         let old = cluster.leader().context("a leader")?;
         cluster.net.isolate(cluster.id(old), (0..3).map(|other| cluster.id(other)));
-        // It still believes that it leads, but no quorum confirms that.
+        // It still believes that it leads, but its leader lease of a few milliseconds has ended, and no quorum confirms it.
+        clock::sleep(Duration::from_millis(10)).await;
         let (stale, ()) = tokio::join!(renew(&cluster, old, 1), async {
             clock::sleep(SECOND * 4).await;
             assert_eq!(ask(&cluster, (old + 1) % 3, Request::Revoke { lease: 1 }).await, Some(0));
