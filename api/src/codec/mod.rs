@@ -452,7 +452,13 @@ pub fn encode_yaml(value: &Value) -> Bytes {
 
 /// Protobuf with envelope of an object of this kind, whose `apiVersion` and `kind` are the kind's own.
 pub fn encode_protobuf(kind: &Kind, object: &Value) -> Bytes {
-    envelope::seal(&kind.api_version(), kind.kind(), &encode_bare(kind, object)).into()
+    seal_protobuf(kind, &encode_bare(kind, object))
+}
+
+/// Internal. Adds the envelope to a message that [`encode_bare`] wrote.
+#[doc(hidden)]
+pub fn seal_protobuf(kind: &Kind, message: &[u8]) -> Bytes {
+    envelope::seal(&kind.api_version(), kind.kind(), message).into()
 }
 
 /// Protobuf without an envelope, as for the items of a list.

@@ -32,7 +32,7 @@ pub struct Form {
 impl Form {
     /// Returns the object converted to the served version.
     fn tree(&self, object: &Object) -> Value {
-        let tree = if self.accepted.managed { object.managed_tree() } else { (*object.tree()).clone() };
+        let tree = if self.accepted.managed { object.managed_tree() } else { Arc::unwrap_or_clone(object.tree()) };
         codec::from_storage(&self.kind, tree)
     }
 
@@ -58,6 +58,9 @@ impl Form {
         match (self.accepted.view, self.accepted.format) {
             (View::Full, Format::Json) if !self.accepted.pretty && is_stored_form(&self.kind) => {
                 object.text(self.accepted.managed)
+            }
+            (View::Full, Format::Protobuf) if object.shares_protobuf() => {
+                codec::seal_protobuf(&self.kind, &self.message(object))
             }
             (View::Full, Format::Protobuf) => codec::encode_protobuf(&self.kind, &self.tree(object)),
             (View::Full, _) => self.text(&self.tree(object)),

@@ -124,6 +124,20 @@ mod tests {
     }
 
     #[test]
+    fn protobuf_watchers_share_one_encoding() {
+        let accept = "application/vnd.kubernetes.protobuf".parse().expect("text");
+        let form = form(&HeaderMap::from_iter([(ACCEPT, accept)]), false);
+        let object = &long_page().objects[0];
+
+        let mut event = Vec::new();
+        form.event("ADDED", object, false, &mut event);
+        object.protobuf(|_| panic!("it is encoded again"));
+
+        let encoded = pintle_api::codec::encode_protobuf(&form.kind, &object.managed_tree());
+        assert_eq!(event, pintle_api::codec::watch_frame_protobuf("ADDED", &encoded));
+    }
+
+    #[test]
     fn chunks_are_bounded_by_count_and_size() {
         assert_eq!(split([100; 130].into_iter()), (vec![0..64, 64..128, 128..130], 6400));
         assert_eq!(split([1, 1 << 20, 1 << 20, 1].into_iter()), (vec![0..2, 2..3, 3..4], (1 << 20) + 1));

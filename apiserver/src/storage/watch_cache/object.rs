@@ -316,7 +316,7 @@ impl Object {
 
     /// Returns the decoded object with `managedFields`.
     pub fn managed_tree(&self) -> Value {
-        let mut tree = (*self.tree()).clone();
+        let mut tree = Arc::unwrap_or_clone(self.tree());
         if self.has_managers()
             && let Some(metadata) = tree.get_mut("metadata").and_then(Value::as_object_mut)
         {
@@ -397,6 +397,13 @@ impl Object {
     /// version.
     pub fn protobuf(&self, make: impl FnOnce(&Value) -> Bytes) -> Bytes {
         self.derived().protobuf.get_or_init(|| make(&self.managed_tree())).clone()
+    }
+
+    /// Returns true if single reads and watch events are to use [`protobuf`](Self::protobuf). Otherwise, one informer
+    /// would undo the compression of a large kind, or double the memory of large objects.
+    pub(crate) fn shares_protobuf(&self) -> bool {
+        let is_cached = self.derived.get().is_some_and(|derived| derived.protobuf.get().is_some());
+        is_cached || (!self.is_packed() && self.size() <= packed::LONGEST)
     }
 
     pub fn namespace(&self) -> &str {
@@ -519,6 +526,22 @@ mod tests {
         let object = Object::from_tree(slot, "a/m", 7, json!({"metadata": {"name": "m"}})).expect("an object");
         let (alone, managers) = (object.size(), "[".to_owned() + &" ".repeat(1000) + "]");
         assert_eq!(object.managed_by(&managers).size(), alone + managers.len());
+    }
+
+    #[test]
+    fn packed_and_large_objects_share_protobuf_only_once_it_is_cached() {
+        let slot = keys::slot(kinds::by_gvk("", "v1", "ConfigMap").expect("served")).expect("stored");
+        let object = |bytes: usize| {
+            let tree = json!({"metadata": {"name": "m"}, "data": {"a": "x".repeat(bytes)}});
+            Object::from_tree(slot, "a/m", 7, tree).expect("an object")
+        };
+        assert!(object(100).shares_protobuf());
+
+        for object in [object(packed::LONGEST), object(100).packed([None, None]).expect("packed")] {
+            assert!(!object.shares_protobuf());
+            object.protobuf(|_| Bytes::new());
+            assert!(object.shares_protobuf());
+        }
     }
 
     #[test]
