@@ -105,10 +105,35 @@ pub async fn replace_onlink(destination: IpNet, gateway: IpAddr, interface: &str
         interface,
         move |socket, index| {
             message.attributes.push(RouteAttribute::Oif(index));
-            socket.change(RTM_NEWROUTE, REPLACE, &message)
+            let replace = || socket.change(RTM_NEWROUTE, REPLACE, &message);
+            match replace() {
+                // Many kernels refuse an IPv6 gateway that a route of another interface covers, even the one to replace.
+                Err(failure) if gateway.is_ipv6() && failure.is(libc::EINVAL) => {
+                    with_host_route(socket, gateway, index, protocol, replace)
+                }
+                result => result,
+            }
         },
     )
     .await
+}
+
+/// Runs `request` while `address` is routed to the interface `index`.
+fn with_host_route(
+    socket: &Socket,
+    address: IpAddr,
+    index: u32,
+    protocol: u8,
+    request: impl FnOnce() -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let mut route = owned(address.into(), protocol);
+    route.header.kind = RouteType::Unicast;
+    route.attributes.push(RouteAttribute::Oif(index));
+
+    socket.change(RTM_NEWROUTE, REPLACE, &route)?;
+    let result = request();
+    let deleted = socket.change(RTM_DELROUTE, 0, &route);
+    result.and(deleted)
 }
 
 /// Deletes a route, and fails if there is none: `ip route delete DESTINATION proto PROTOCOL`.

@@ -195,13 +195,19 @@ fn routes_change_as_with_ip() {
             same(setup, &via(near), route::replace(net(to), ip(near), 112));
         }
         fails("", &via(far), unreachable, route::replace(net(to), ip(far), 112));
-        for setup in ["", &via(near), &onlink] {
+        for setup in ["", &onlink] {
             same(setup, &onlink, route::replace_onlink(net(to), ip(far), "vx", 112));
+        }
+        // Whether `ip` can do this without the host route depends on the kernel.
+        let with_host_route = format!("ip route add {far} dev vx; {onlink}; ip route delete {far} dev vx");
+        let covering = format!("ip route add {} via {near}", net(to).supernet().expect("a larger network"));
+        for setup in [via(near), covering] {
+            same(&setup, &with_host_route, route::replace_onlink(net(to), ip(far), "vx", 112));
         }
         let (delete, flush) = (format!("ip route delete {to} proto 112"), format!("ip {flag} route flush proto 112"));
         let foreign = format!("ip route add {to} via {near} metric 7; ip route add {to} via {near} proto 112 table 9");
         fails(&foreign, &delete, libc::ESRCH, route::delete(net(to), 112));
-        for setup in [via(near), onlink] {
+        for setup in [via(near), with_host_route] {
             let setup = format!("{foreign}; {setup}; ip {flag} route add default via {other} proto 112");
             same(&setup, &delete, route::delete(net(to), 112));
             same(&setup, &flush, route::flush(family, 112));
