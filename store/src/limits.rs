@@ -323,6 +323,8 @@ pub(crate) const CALL_MEMORY_BYTES: usize = 512 << 20;
 pub(crate) const CALL_MEMORY_SHARE: usize = 4;
 /// Percentage of that limit from which one connection's further calls get "too many requests".
 pub(crate) const CALL_MEMORY_PERCENT_OF_CONNECTION: usize = 75;
+/// Time for which the rest of such a call's request is read and dropped, before its stream is reset.
+pub(crate) const REFUSED_BODY_WAIT: Duration = Duration::from_secs(5);
 /// Unsent bytes of a connection from which its watches wait: several round trips of a fast link.
 pub(crate) const UNSENT_BYTES: usize = 16 << 20;
 /// Time after which they go on for as many bytes again, because the client may be reading only some of its streams.

@@ -12,7 +12,9 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::Either;
 use http_body::{Frame, SizeHint};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
+use pintle_base::clock;
 use tonic::Status;
 use tower::{BoxError, ServiceExt};
 
@@ -38,10 +40,14 @@ pub(super) fn serve(
     let version = request.version();
 
     let response = if is_refused {
+        if version == Version::HTTP_2 {
+            discard(request.into_body(), account);
+        }
         Either::Left(futures::future::ok::<_, Infallible>(refusal(is_grpc)))
     } else {
         let buffer = if is_grpc { Buffer::Messages(Tally::default()) } else { Buffer::Whole(service.json_bytes()) };
-        let request = request.map(|body| Body::new(RequestBody { body, call: Arc::clone(&call), buffer, charged: 0 }));
+        let request = request
+            .map(|body| Body::new(RequestBody { body: Some(body), call: Arc::clone(&call), buffer, charged: 0 }));
         Either::Right(service.oneshot(request))
     };
     response.map(move |Ok(response): Result<Response<Body>, Infallible>| charged(response, call, version))
@@ -62,6 +68,22 @@ fn refusal(is_grpc: bool) -> Response<Body> {
     if is_grpc { status.into_http() } else { gateway::refusal(&status) }
 }
 
+/// Reads and drops what the client of a refused call has already sent. Dropping the body would reset the stream, and
+/// HTTP/2 closes a connection that sends a thousand frames to such streams.
+fn discard(mut body: Incoming, account: &Arc<Account>) {
+    if http_body::Body::is_end_stream(&body) {
+        return;
+    }
+
+    let charge = account.charge(limits::CALL_COST);
+    let read_all = async move {
+        while let Some(Ok(frame)) = body.frame().await {
+            charge.account().consumed(frame.data_ref().map_or(0, Bytes::len));
+        }
+    };
+    tokio::spawn(clock::timeout(limits::REFUSED_BODY_WAIT, read_all));
+}
+
 fn charged(mut response: Response<Body>, call: Arc<Charge>, version: Version) -> Response<ResponseBody> {
     // HTTP/2 queues a response without a body and ends the call, even if the client reads nothing. So the charge stays
     // with a header, and with this one because HPACK never keeps it in its table.
@@ -79,7 +101,8 @@ fn charged(mut response: Response<Body>, call: Arc<Charge>, version: Version) ->
 
 /// A request's body, whose buffers last as long as the call.
 struct RequestBody {
-    body: Incoming,
+    /// `None` once the call is refused.
+    body: Option<Incoming>,
     call: Arc<Charge>,
     buffer: Buffer,
     charged: usize,
@@ -123,19 +146,25 @@ impl http_body::Body for RequestBody {
     type Error = BoxError;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(cx)?) else { return Poll::Ready(None) };
-        if let Some(data) = frame.data_ref() {
-            self.on_data(data)?;
+        let Some(body) = &mut self.body else { return Poll::Ready(None) };
+        let Some(frame) = ready!(Pin::new(body).poll_frame(cx)?) else { return Poll::Ready(None) };
+        if let Some(data) = frame.data_ref()
+            && let Err(refusal) = self.on_data(data)
+        {
+            if let Some(rest) = self.body.take() {
+                discard(rest, self.call.account());
+            }
+            return Poll::Ready(Some(Err(refusal.into())));
         }
         Poll::Ready(Some(Ok(frame)))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.body.as_ref().is_none_or(Incoming::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+        self.body.as_ref().map(Incoming::size_hint).unwrap_or_default()
     }
 }
 

@@ -1,7 +1,6 @@
 """The memory of the store's open calls. Without its budget, each of these loads exceeds the cap on memory."""
 
 import select
-import socket
 import time
 from contextlib import ExitStack, suppress
 
@@ -29,7 +28,7 @@ def watch(connection: Connection, streams: int) -> list[str]:
 
 
 def send_all(connection: Connection, stream: Stream, data: bytes) -> None:
-    """Stops if the server ends the stream. It closes a connection that sends a thousand frames to such streams."""
+    """Stops if the server ends the stream."""
     for start in range(0, len(data), FRAME_BYTES):
         frame = data[start:start + FRAME_BYTES]
         connection.receive_until(lambda: not select.select([connection.transport], [], [], 0)[0])
@@ -97,7 +96,6 @@ def unread_errors_end_their_connection(_trial: Trial) -> None:
     with running(small_store_member) as server, ExitStack() as stack:
         bystander = Connection(stack.enter_context(server.connect()))
         connection = Connection(stack.enter_context(server.connect()))
-        connection.transport.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         with suppress(ConnectionError):
             for number in range(2 * value("store:STREAMS_PER_CONNECTION")):
                 connection.send_frame(HEADERS, END_HEADERS | END_STREAM, 2 * number + 1, block)
@@ -106,14 +104,18 @@ def unread_errors_end_their_connection(_trial: Trial) -> None:
 
 @scenario
 def burst_of_large_requests_keeps_its_connection(_trial: Trial) -> None:
-    """All calls are open before the first has sent anything."""
+    """All calls are open before the first has sent anything, and their refusals arrive late, as on a long link."""
     with running(small_store_member) as server, ExitStack() as stack:
         connection = Connection(stack.enter_context(server.connect()))
         streams = [open_call(connection, "KV/Put") for _ in range(600)]
-        for stream in streams:
-            send_all(connection, stream, PREFIX.pack(MIB + 1) + bytes(8 * FRAME_BYTES))
-            assert connection.is_open()
-            send_all(connection, stream, bytes(MIB - 8 * FRAME_BYTES))
+        for first in range(0, len(streams), 100):
+            # HTTP/2 itself ignores the frames of the last few streams that it has reset.
+            batch = streams[first:first + 100]
+            for stream in batch:
+                send_all(connection, stream, PREFIX.pack(MIB + 1) + bytes(MIB // 2))
+            for stream in batch:
+                for _ in range(MIB // 2 // FRAME_BYTES):
+                    connection.send(stream, bytes(FRAME_BYTES))
 
         assert connection.is_open()
         assert {stream.end for stream in streams} == {"", "RESOURCE_EXHAUSTED"}
