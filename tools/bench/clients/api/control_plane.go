@@ -15,6 +15,7 @@ import (
 
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/clientcmd"
+	"k8s.io/client-go/util/keyutil"
 )
 
 const startTimeout = 2 * time.Minute
@@ -59,6 +60,10 @@ func (p *controlPlane) startUpstream(ctx context.Context, programs, etcd string)
 		return err
 	}
 
+	signingKey := p.path("upstream-sa.key")
+	if err := writeSigningKey(signingKey); err != nil {
+		return err
+	}
 	err = p.start(filepath.Join(programs, "kube-apiserver"),
 		"--etcd-servers="+client,
 		"--bind-address=127.0.0.1",
@@ -69,8 +74,8 @@ func (p *controlPlane) startUpstream(ctx context.Context, programs, etcd string)
 		"--cert-dir="+p.path("upstream"),
 		"--client-ca-file="+p.path("etc/pki/ca.crt"),
 		"--service-account-issuer=https://kubernetes.default.svc",
-		"--service-account-key-file="+p.path("etc/pki/sa.key"),
-		"--service-account-signing-key-file="+p.path("etc/pki/sa.key"),
+		"--service-account-key-file="+signingKey,
+		"--service-account-signing-key-file="+signingKey,
 		"--service-cluster-ip-range=10.96.0.0/16",
 		"--authorization-mode=Node,RBAC",
 	)
@@ -87,12 +92,21 @@ func (p *controlPlane) startUpstream(ctx context.Context, programs, etcd string)
 	}
 	return p.start(filepath.Join(programs, "kube-controller-manager"),
 		"--kubeconfig="+kubeconfig,
-		"--service-account-private-key-file="+p.path("etc/pki/sa.key"),
+		"--service-account-private-key-file="+signingKey,
 		"--root-ca-file="+p.path("etc/pki/ca.crt"),
 		"--use-service-account-credentials",
 		"--leader-elect=false",
 		"--secure-port=0",
 	)
+}
+
+// writeSigningKey writes a key for ServiceAccount tokens. Upstream cannot read pintle's.
+func writeSigningKey(path string) error {
+	key, err := keyutil.MakeEllipticPrivateKeyPEM()
+	if err != nil {
+		return err
+	}
+	return keyutil.WriteKey(path, key)
 }
 
 // writeKubeconfig writes that of pintle's administrator, for another server.
