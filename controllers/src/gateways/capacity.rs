@@ -185,13 +185,16 @@ mod tests {
 
     #[test]
     fn repetitions_that_are_too_far_apart_to_compress_count_in_full() {
-        let mut routes: Vec<_> = (0..100).map(|index| ("modest", noise(&index.to_string(), 320))).collect();
-        for _ in 0..30 {
-            routes.extend(["a", "b"].map(|namespace| (namespace, noise(namespace, 4000) + &"a".repeat(9000))));
-        }
-        // Once one of the two is cut, the other's routes are close enough to compress, and may all fit.
-        let cut = cut_namespaces(&routes);
-        assert!(!cut.is_empty() && !cut.contains(&"modest".to_owned()), "{cut:?}");
+        let routes = |padding: usize| {
+            let mut routes: Vec<_> = (0..100).map(|index| ("modest", noise(&index.to_string(), 320))).collect();
+            for _ in 0..30 {
+                routes.extend(["a", "b"].map(|namespace| (namespace, noise(namespace, 4000) + &"a".repeat(padding))));
+            }
+            routes
+        };
+        assert_eq!(cut_namespaces(&routes(26_000)), ["a", "b"]);
+        // Here only the other namespace keeps them apart. Once one is cut, the other's routes compress, and all fit.
+        assert_eq!(cut_namespaces(&routes(9000)), ["a"]);
     }
 
     #[test]

@@ -30,6 +30,7 @@ pub(super) async fn run(
     connection: Connection,
     pace: watch::Receiver<Pace>,
 ) {
+    // The agent does not start with invalid addresses.
     let Ok(configured) = join::endpoints(&options.servers) else { return };
     let mut server = connection.current();
     let mut hold_down = HoldDown::default();
@@ -54,9 +55,8 @@ pub(super) async fn run(
         let listed = servers::addresses(&slices.in_namespace("default"));
         let known =
             if listed.is_empty() { configured.clone() } else { listed.into_iter().map(Endpoint::from).collect() };
-        if move_to_first(&connection, &mut server, preferred(&options.node_name, known, &current)).await {
-            hold_down.moved(clock::now());
-        }
+        let candidates = preferred(&options.node_name, known, &current);
+        move_to_first(&connection, &mut server, candidates, &mut hold_down).await;
     }
 }
 
@@ -65,12 +65,13 @@ fn random_delay() -> Duration {
     limits::REBALANCE_EARLIEST + rng::jitter(spread, 1.0) - spread
 }
 
-/// Returns true once the connection uses one of the `candidates`. `server` has then seen that change.
+/// Moves to the first of the `candidates` that is ready, and records that in `hold_down`. `server` has then seen the change.
 async fn move_to_first(
     connection: &Connection,
     server: &mut watch::Receiver<Option<Endpoint>>,
     candidates: Vec<Endpoint>,
-) -> bool {
+    hold_down: &mut HoldDown,
+) {
     for endpoint in candidates {
         // After a failover, the remaining candidates may be worse than the new server.
         if server.has_changed().unwrap_or(true) {
@@ -78,15 +79,17 @@ async fn move_to_first(
         }
         match connection.move_to(endpoint.clone(), API_READY_PATH).await {
             Ok(()) => {
+                hold_down.moved(clock::now());
                 let is_in_use = server.wait_for(|now| now.as_ref() == Some(&endpoint));
-                // This times out if the new connection was lost at once.
-                let _ = clock::timeout(limits::REBALANCE_EARLIEST, is_in_use).await;
-                return true;
+                if clock::timeout(limits::REBALANCE_EARLIEST, is_in_use).await.is_err() {
+                    // The new connection was lost before this task saw it.
+                    hold_down.lost(clock::now());
+                }
+                return;
             }
             Err(reason) => tracing::debug!(%endpoint, reason, "cannot move to the preferred server"),
         }
     }
-    false
 }
 
 /// Delays the next move if the connection was lost soon after the last one. Pure.
