@@ -3,11 +3,12 @@
 //!
 //! Always holds: an entry is applied only after it is on this member's stable storage, so the applied index never
 //! passes the end of the log (I14). Entries are applied without gaps, which State Machine Safety (Raft paper, section
-//! 5.4.3) relies on. A proposer gets its response right after its entry, not after the whole chunk. The first error is
+//! 5.4.3) relies on. A proposer gets its response right after the write that has its entry, not after the whole chunk. The first error is
 //! final (I4).
 //!
 //! [`Worker`] runs the tasks, and [`ApplyThread`] is the thread around it.
 
+use std::collections::VecDeque;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -258,7 +259,7 @@ pub(crate) struct Worker {
 impl Worker {
     fn run(mut self) {
         while let Some(task) = self.waiting.blocking_recv() {
-            if !self.perform(task) {
+            if !self.perform_with_queued(task) {
                 return;
             }
         }
@@ -272,10 +273,26 @@ impl Worker {
             if !delay.is_zero() {
                 end.run_until_cancelled(pintle_base::clock::sleep(delay)).await;
             }
-            if end.is_cancelled() || !self.perform(task) {
+            if end.is_cancelled() || !self.perform_with_queued(task) {
                 return;
             }
         }
+    }
+
+    /// Runs `task`. Entries are applied together with those that are queued behind them. Returns false after
+    /// [`Task::Stop`].
+    fn perform_with_queued(&mut self, task: Task) -> bool {
+        let Task::Apply(mut items) = task else { return self.perform(task) };
+        let mut next = None;
+        while next.is_none() && items.len() < limits::APPLY_BATCH_ENTRIES {
+            match self.waiting.try_recv() {
+                Ok(Task::Apply(more)) => items.extend(more),
+                Ok(other) => next = Some(other),
+                Err(_) => break,
+            }
+        }
+        self.apply_all(items);
+        next.is_none_or(|task| self.perform(task))
     }
 
     /// Runs one task. Returns false after [`Task::Stop`].
@@ -316,58 +333,63 @@ impl Worker {
     }
 
     fn apply_all(&mut self, items: Vec<Item>) {
-        for (entry, responder) in items {
-            if self.failed.is_some() {
-                return;
-            }
-            let result = self.apply(entry);
-            if let Ok(replies) = self.record_failure(result)
-                && let Some(responder) = responder
-            {
-                responder.send(Replies(replies));
-            }
+        let mut items = items.into_iter().peekable();
+        while self.failed.is_none() && items.peek().is_some() {
+            let result = self.apply_batch(items.by_ref().take(limits::APPLY_BATCH_ENTRIES));
+            let _ = self.record_failure(result);
         }
     }
 
-    /// Checks that an entry directly follows the last applied one. A gap would make the members' states diverge for
-    /// good.
-    fn check_follows(&self, id: RaftLogId) -> io::Result<()> {
+    fn apply_batch(&mut self, items: impl Iterator<Item = Item>) -> io::Result<()> {
+        let mut entries = Vec::new();
+        let mut unfinished = VecDeque::new();
+        let mut previous = self.applying.applied();
+        for (entry, responder) in items {
+            self.check_follows(previous, entry.log_id)?;
+            previous = Some(entry.log_id);
+            let (entry, record) = decode(entry)?;
+            entries.push(entry);
+            unfinished.push_back((record, responder));
+        }
+
+        while let Some((last, _)) = unfinished.back() {
+            self.applying.begun.fetch_max(last.id.index, Ordering::SeqCst);
+            let applied = self.machine.apply_batch(&entries[entries.len() - unfinished.len()..])?;
+            if applied.is_empty() || applied.len() > unfinished.len() {
+                return Err(io::Error::other(format!(
+                    "{} of {} entries were applied",
+                    applied.len(),
+                    unfinished.len()
+                )));
+            }
+            for ((record, responder), replies) in unfinished.drain(..applied.len()).zip(applied) {
+                self.finish(record, replies.len())?;
+                if let Some(responder) = responder {
+                    responder.send(Replies(replies));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that an entry directly follows `previous`. A gap would make the members' states diverge for good.
+    fn check_follows(&self, previous: Option<RaftLogId>, id: RaftLogId) -> io::Result<()> {
         #[cfg(test)]
         if self.gaps_allowed {
             return Ok(());
         }
-        let applied = self.applying.applied();
-        if id.index == next_index(applied) && applied.is_none_or(|applied| applied.leader_id.term <= id.leader_id.term)
+        if id.index == next_index(previous) && previous.is_none_or(|before| before.leader_id.term <= id.leader_id.term)
         {
             return Ok(());
         }
-        let after = applied.map_or_else(|| "nothing".to_owned(), |applied| log_id(applied).to_string());
+        let after = previous.map_or_else(|| "nothing".to_owned(), |before| log_id(before).to_string());
         Err(io::Error::other(format!("entry {} cannot be applied after {after}", log_id(id))))
     }
 
-    fn apply(&mut self, entry: Entry) -> io::Result<Vec<bytes::Bytes>> {
-        let id = entry.log_id;
-        self.check_follows(id)?;
-        let mut bytes = 0;
-        let mut membership = None;
-        let payload = match entry.payload {
-            EntryPayload::Blank => Payload::Blank,
-            EntryPayload::Normal(batch) => {
-                bytes = batch.0.len();
-                Payload::Commands(wire::decode_batch(&batch).map_err(io::Error::other)?)
-            }
-            EntryPayload::Membership(members) => {
-                let stored = StoredMembership::new(Some(id), members);
-                let bytes = wire::encode_membership(&stored);
-                membership = Some(stored);
-                Payload::Membership(bytes)
-            }
-        };
-        let want = if let Payload::Commands(commands) = &payload { commands.len() } else { 0 };
-        self.applying.begun.fetch_max(id.index, Ordering::SeqCst);
-        let replies = self.machine.apply(Committed { log_id: log_id(id), payload })?;
-        if want != 0 && replies.len() != want {
-            return Err(io::Error::other(format!("{} replies to {want} commands of entry {id}", replies.len())));
+    /// Publishes that an entry is applied.
+    fn finish(&self, EntryRecord { id, commands, bytes, membership }: EntryRecord, replies: usize) -> io::Result<()> {
+        if commands != 0 && replies != commands {
+            return Err(io::Error::other(format!("{replies} replies to {commands} commands of entry {id}")));
         }
         {
             let mut state = self.applying.state.lock();
@@ -378,7 +400,7 @@ impl Worker {
         }
         self.applying.next.send_replace(id.index + 1);
         self.applying.count(id.index, bytes);
-        Ok(replies)
+        Ok(())
     }
 
     fn checkpoint(&mut self, dir: Temporary) -> io::Result<(Temporary, SnapshotMeta)> {
@@ -402,6 +424,32 @@ impl Worker {
         self.applying.snapshot_made();
         Ok(())
     }
+}
+
+/// What the worker records about an entry once it is applied.
+struct EntryRecord {
+    id: RaftLogId,
+    commands: usize,
+    bytes: usize,
+    membership: Option<StoredMembership>,
+}
+
+fn decode(entry: Entry) -> io::Result<(Committed, EntryRecord)> {
+    let mut record = EntryRecord { id: entry.log_id, commands: 0, bytes: 0, membership: None };
+    let payload = match entry.payload {
+        EntryPayload::Blank => Payload::Blank,
+        EntryPayload::Normal(batch) => {
+            let commands = wire::decode_batch(&batch).map_err(io::Error::other)?;
+            record.bytes = batch.0.len();
+            record.commands = commands.len();
+            Payload::Commands(commands)
+        }
+        EntryPayload::Membership(members) => {
+            let stored = record.membership.insert(StoredMembership::new(Some(record.id), members));
+            Payload::Membership(wire::encode_membership(stored))
+        }
+    };
+    Ok((Committed { log_id: log_id(record.id), payload }, record))
 }
 
 fn respond<T>(done: oneshot::Sender<T>, result: T) {

@@ -174,6 +174,8 @@ pub(crate) const RELEASE_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Chunks of entries that wait for the apply thread.
 pub const APPLY_QUEUE: usize = 64;
+/// Committed entries that the state machine may apply in one write.
+pub(crate) const APPLY_BATCH_ENTRIES: usize = 32;
 
 /// Bytes that a follower receives ahead of what it has applied: seconds of writing at full speed.
 pub(crate) const APPLY_BACKLOG_BYTES: usize = 128 << 20;

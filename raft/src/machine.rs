@@ -77,6 +77,15 @@ pub trait StateMachine: Send + 'static {
     /// Returns one reply for each command, in order; none for other payloads.
     fn apply(&mut self, entry: Committed) -> io::Result<Vec<Bytes>>;
 
+    /// Internal. Applies at least the first of `entries`, and perhaps some that follow it, in one atomic write. The
+    /// state and the replies must be those of applying them one by one, because each member makes its own batches.
+    ///
+    /// Returns the replies of each entry that it has applied.
+    #[doc(hidden)]
+    fn apply_batch(&mut self, entries: &[Committed]) -> io::Result<Vec<Vec<Bytes>>> {
+        entries.first().map(|entry| self.apply(entry.clone())).into_iter().collect()
+    }
+
     /// Returns once all applied entries would survive a crash.
     fn flush(&mut self) -> io::Result<()>;
 

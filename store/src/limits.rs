@@ -113,8 +113,11 @@ pub(crate) const REJOIN_RETRY: Duration = Duration::from_millis(100);
 pub(crate) const DISK_ENTRIES_KEPT: u64 = 8;
 /// TTL of the lease for a lock or an election whose caller has none: the default of etcd's sessions.
 pub const SESSION_TTL: Duration = Duration::from_secs(60);
-/// Bytes of the head index: about 600,000 keys with small values, or 20,000 pods. A miss costs the apply thread a seek.
-pub const HEAD_INDEX_BYTES: usize = 96 << 20;
+/// Bytes of the head index: about 150,000 keys with small values, or 5,000 pods. A miss costs the apply thread a seek.
+pub const HEAD_INDEX_BYTES: usize = 24 << 20;
+/// Bytes of commands and replies, and changes of keys, from which no further entry joins a write to the database.
+pub(crate) const APPLY_BATCH_BYTES: usize = 256 << 10;
+pub(crate) const APPLY_BATCH_CHANGES: usize = 1024;
 /// Bytes of the range cache: about 90,000 keys with small values.
 pub const RANGE_CACHE_BYTES: usize = 32 << 20;
 /// Maximum and minimum rows, and maximum bytes, of a new part. Each change is added to one part, so parts are small.

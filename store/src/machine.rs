@@ -1,5 +1,5 @@
-//! The replicated state machine that Raft drives, etcd's apply loop: turns each log entry into a plan, and writes the
-//! plan in one batch (I5).
+//! The replicated state machine that Raft drives, etcd's apply loop: turns a log entry, or several, into a plan, and
+//! writes the plan in one batch (I5).
 //!
 //! Runs on Raft's apply thread. An error here is fatal: the state would no longer be a function of the log (I4). Every
 //! apply proceeds in this order: write, head index, lease deadlines, published revision, watches. So no client observes
@@ -61,17 +61,38 @@ impl StoreMachine {
 
     /// Applies the commands of one entry and returns one reply per command.
     pub(crate) fn apply_commands(&mut self, at: LogId, commands: &[Bytes]) -> io::Result<Vec<Bytes>> {
-        self.apply_entry(at, commands, None)
+        Ok(self.apply_entries(at, &[commands], None)?.concat())
     }
 
     /// Records an entry that changes no data, with the membership if it carries one.
     pub(crate) fn apply_other(&mut self, at: LogId, membership: Option<&Bytes>) -> io::Result<()> {
-        self.apply_entry(at, &[], membership).map(drop)
+        self.apply_entries(at, &[&[]], membership).map(drop)
     }
 
-    fn apply_entry(&mut self, at: LogId, commands: &[Bytes], membership: Option<&Bytes>) -> io::Result<Vec<Bytes>> {
-        let (generation, import) = (self.shared.engine.current(), **self.shared.import.load());
-        let plan = self.plan(&generation, at.term, commands)?;
+    /// Applies the first of `entries`, which is at `first`, and those after it that can share its write. Returns the
+    /// replies of each that it has applied.
+    fn apply_entries(
+        &mut self,
+        first: LogId,
+        entries: &[&[Bytes]],
+        membership: Option<&Bytes>,
+    ) -> io::Result<Vec<Vec<Bytes>>> {
+        let generation = self.shared.engine.current();
+        let (plan, count) = self.plan(&generation, first.term, entries)?;
+        let last = LogId { index: first.index + count as u64 - 1, ..first };
+        let mut replies = self.commit(&generation, plan, last, membership)?.into_iter();
+        Ok(entries[..count].iter().map(|commands| replies.by_ref().take(commands.len()).collect()).collect())
+    }
+
+    /// Writes and publishes the plan of the entries up to `at`, and returns its replies.
+    fn commit(
+        &mut self,
+        generation: &Generation,
+        plan: Plan,
+        at: LogId,
+        membership: Option<&Bytes>,
+    ) -> io::Result<Vec<Bytes>> {
+        let import = **self.shared.import.load();
         let comparison = plan.comparison.as_ref();
         let fingerprint = corruption::advance(self.fingerprint, &plan.changes, comparison, (at.index, plan.revision));
         let batch = |generation: &Generation| batch(generation, &plan, at, fingerprint, membership);
@@ -82,16 +103,16 @@ impl StoreMachine {
             Phase::Following | Phase::Finished => plan.is_cleared,
         };
         if is_load {
-            self.write_load(&generation, &plan, batch)?;
+            self.write_load(generation, &plan, batch)?;
         } else {
             self.shared.watches.hub.assert_next(&plan.changes);
-            let (batch, began) = (batch(&generation)?, metrics::begin());
+            let (batch, began) = (batch(generation)?, metrics::begin());
             self.shared.census.record(&plan.changes);
             self.shared.cache.record(&plan.changes);
             self.shared.key_index.record(&plan.changes);
             self.shared.writes(plan.revision);
             generation.write(batch)?;
-            if !commands.is_empty() {
+            if !plan.replies.is_empty() {
                 self.shared.metrics.wrote(began);
             }
         }
@@ -159,14 +180,15 @@ impl StoreMachine {
         self.shared.writes(i64::MAX);
     }
 
-    fn plan(&mut self, generation: &Generation, term: u64, commands: &[Bytes]) -> io::Result<Plan> {
+    fn plan(&mut self, generation: &Generation, term: u64, entries: &[&[Bytes]]) -> io::Result<(Plan, usize)> {
         let keys = self.shared.key_index.begin();
         let view = generation.view()?;
         let base = Base { view: &view, lookup: RefCell::new(Lookup::new(&view)), heads: &self.shared.heads, keys };
         self.applying.begin();
-        let plan = apply::apply(&base, self.shared.policies(), term, commands, &mut |name, succeeded| {
-            self.applying.done(name, succeeded);
-        });
+        let plan =
+            apply::apply(&base, self.shared.policies(), term, entries.iter().copied(), &mut |name, succeeded| {
+                self.applying.done(name, succeeded);
+            });
         self.applying.flush();
         plan
     }
@@ -208,6 +230,21 @@ impl StateMachine for StoreMachine {
             Payload::Membership(membership) => self.apply_other(entry.log_id, Some(&membership)).map(|()| Vec::new()),
         };
         replies.inspect_err(|error| self.shared.engine.note_damage(error))
+    }
+
+    fn apply_batch(&mut self, entries: &[Committed]) -> io::Result<Vec<Vec<Bytes>>> {
+        let Some(first) = entries.first() else { return Ok(Vec::new()) };
+        let mut commands = Vec::new();
+        for entry in entries {
+            match &entry.payload {
+                Payload::Commands(more) if entry.log_id.term == first.log_id.term => commands.push(more.as_slice()),
+                _ => break,
+            }
+        }
+        if commands.is_empty() {
+            return Ok(vec![self.apply(first.clone())?]);
+        }
+        self.apply_entries(first.log_id, &commands, None).inspect_err(|error| self.shared.engine.note_damage(error))
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -1,4 +1,4 @@
-//! Applying log entries: a pure function from a state and an entry to a [`Plan`] of writes, responses and events.
+//! Applying log entries: a pure function from a state and some entries to a [`Plan`] of writes, responses and events.
 //!
 //! I4: no clock, no randomness, no hash order; every map whose order is observable is ordered. All checks of a command
 //! come before its first write, so a rejected command needs no rollback and uses up no revision. The driver
@@ -22,6 +22,7 @@ use pintle_proto::etcdserverpb::{
     PutResponse, ResponseHeader, TxnRequest,
 };
 use pintle_proto::store_v1::failure::Reason;
+use pintle_proto::store_v1::import_record::Phase;
 use pintle_proto::store_v1::reply::Outcome;
 use pintle_proto::store_v1::{
     AuthChange, AuthFailure, Failure, ImportRecord, ImportStatus, ImportStep, LeaseExpire, LeaseGrant, LeaseRecord,
@@ -87,27 +88,66 @@ pub(crate) struct Policies {
 /// success, as in etcd.
 pub(crate) type OnApplied<'a> = dyn FnMut(&'static str, bool) + 'a;
 
-/// Plans every command of one entry of `term`, each on top of those before it.
-pub(crate) fn apply(
+/// Plans the first of `entries`, which are all of `term`, and as many of the next as can share its write. Returns their
+/// number too. The changes and replies are those of planning each entry alone.
+///
+/// Only entries that change nothing but keys share a write: other effects are published once per plan.
+pub(crate) fn apply<'a>(
     base: &dyn Source,
     policies: Policies,
     term: u64,
-    commands: &[Bytes],
+    entries: impl Iterator<Item = &'a [Bytes]>,
     on_applied: &mut OnApplied<'_>,
-) -> io::Result<Plan> {
+) -> io::Result<(Plan, usize)> {
+    let is_importing = matches!(policies.import.phase(), Phase::Loading | Phase::Following);
     let mut overlay = Overlay::new(base, policies.auth, policies.quotas, policies.import);
-    let mut replies = Vec::with_capacity(commands.len());
-    for raw in commands {
+    let mut replies = Vec::new();
+    let mut planned = 0;
+    let mut bytes = 0;
+    for raw in entries {
+        let commands = decode(raw);
+        let can_share = !is_importing && commands.iter().all(changes_only_keys);
+        if planned > 0 && !can_share {
+            break;
+        }
+
+        let earlier_replies = replies.len();
+        run_entry(&mut overlay, term, commands, on_applied, &mut replies)?;
+        planned += 1;
+        bytes += raw.iter().chain(&replies[earlier_replies..]).map(Bytes::len).sum::<usize>();
+        if !can_share || bytes >= limits::APPLY_BATCH_BYTES || overlay.changes() >= limits::APPLY_BATCH_CHANGES {
+            break;
+        }
+    }
+    Ok((overlay.into_plan(replies), planned))
+}
+
+fn decode(commands: &[Bytes]) -> Vec<Command> {
+    commands.iter().map(|raw| Command::decode(raw.clone()).unwrap_or_default()).collect()
+}
+
+fn changes_only_keys(command: &Command) -> bool {
+    matches!(command.operation, Some(Operation::Put(_) | Operation::DeleteRange(_) | Operation::Txn(_)))
+}
+
+fn run_entry(
+    overlay: &mut Overlay<'_>,
+    term: u64,
+    commands: Vec<Command>,
+    on_applied: &mut OnApplied<'_>,
+    replies: &mut Vec<Bytes>,
+) -> io::Result<()> {
+    overlay.range_bytes = 0;
+    for command in commands {
         overlay.begin();
-        let command = Command::decode(raw.clone()).unwrap_or_default();
         let name = command.operation.as_ref().map_or("unknown", operation::name);
-        let outcome = run(&mut overlay, term, command)?;
+        let outcome = run(overlay, term, command)?;
         on_applied(name, outcome.as_ref().err().is_none_or(|refusal| refusal.reason == Reason::Compacted));
         let outcome = outcome.unwrap_or_else(|refusal| Outcome::Failure(refusal.into()));
         let reply = Reply { revision: overlay.revision(), outcome: Some(outcome) };
         replies.push(Bytes::from(reply.encode_to_vec()));
     }
-    Ok(overlay.into_plan(replies))
+    Ok(())
 }
 
 fn run(overlay: &mut Overlay<'_>, term: u64, command: Command) -> Applied<Outcome> {

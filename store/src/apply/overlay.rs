@@ -25,7 +25,7 @@ pub(crate) struct Change {
     pub previous: Option<KeyValue>,
 }
 
-/// All effects of an entry, ready to be written at once.
+/// All effects of an entry, or of a batch of entries, ready to be written at once.
 pub(crate) struct Plan {
     pub revision: i64,
     pub compacted: i64,
@@ -87,7 +87,7 @@ pub(crate) struct Overlay<'a> {
     windows: BTreeSet<i64>,
     pub import: ImportRecord,
     stored_import: ImportRecord,
-    /// Bytes that ranges have added to the replies so far.
+    /// Bytes that ranges have added to the replies of the current entry.
     pub range_bytes: usize,
     is_cleared: bool,
 }
@@ -165,6 +165,11 @@ impl<'a> Overlay<'a> {
         self.changes.clear();
         self.leases.clear();
         self.attached.clear();
+    }
+
+    /// The number of planned changes of keys.
+    pub fn changes(&self) -> usize {
+        self.changes.len()
     }
 
     pub fn is_cleared(&self) -> bool {

@@ -85,7 +85,7 @@ impl Default for EngineOptions {
     fn default() -> Self {
         Self {
             block_cache_bytes: 32 << 20,
-            write_buffer_bytes: 32 << 20,
+            write_buffer_bytes: 16 << 20,
             max_open_files: 512,
             background_jobs: 2,
             simulated: false,

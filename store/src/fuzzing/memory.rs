@@ -50,7 +50,8 @@ impl Memory {
     pub fn entry(&mut self, term: u64, commands: &[Bytes]) -> Vec<Bytes> {
         let known =
             Policies { auth: Arc::clone(&self.auth), quotas: Arc::clone(&self.quotas), import: Default::default() };
-        let plan = apply::apply(self, known, term, commands, &mut |_, _| ()).expect("memory does not fail");
+        let planned = apply::apply(self, known, term, [commands].into_iter(), &mut |_, _| ());
+        let (plan, _) = planned.expect("memory does not fail");
         assert_eq!(plan.replies.len(), commands.len());
         self.check(&plan);
         self.take(plan)

@@ -1,11 +1,12 @@
 //! The CRCs of single changes, from one scan of `kv`. etcd's hash takes the changes in revision order, in which each value
 //! would cost a lookup and the decompression of a block.
 //!
-//! A CRC is affine: appending some bytes gives the result of appending as many zeros, XOR a term that depends only on
-//! those bytes. So that term can be computed in any order.
+//! The CRC of two inputs in a row is that of the first, multiplied by a factor that depends on the length of the second,
+//! XOR that of the second. So the CRCs of changes can be computed in any order.
 
 use std::io;
 use std::ops::ControlFlow;
+use std::sync::LazyLock;
 
 use super::key;
 use super::record::{Row, corrupt};
@@ -18,7 +19,7 @@ pub(super) struct Digest {
     /// Revision and sub-revision.
     pub position: (i64, i64),
     pub key_crc: u32,
-    term: u32,
+    crc: u32,
     pub bytes: u32,
 }
 
@@ -30,24 +31,52 @@ impl Digest {
         let stored = if row.live { row } else { Row { modified: 0, ..row } };
         stored.encode(buffer);
 
-        let term = crc32c::crc32c(buffer) ^ append_zeros(0, buffer.len());
-        Self { position: (row.modified, row.sub), key_crc: crc32c::crc32c(row.key), term, bytes: buffer.len() as u32 }
+        let (crc, key_crc) = (crc32c::crc32c(buffer), crc32c::crc32c(row.key));
+        Self { position: (row.modified, row.sub), key_crc, crc, bytes: buffer.len() as u32 }
     }
 
     /// The CRC of an input whose CRC is `before`, followed by this change.
     pub fn after(self, before: u32) -> u32 {
-        append_zeros(before, self.bytes as usize) ^ self.term
+        shift(before, self.bytes) ^ self.crc
     }
 }
 
-fn append_zeros(mut crc: u32, mut count: usize) -> u32 {
-    static ZEROS: [u8; 4096] = [0; 4096];
-    while count > 0 {
-        let length = count.min(ZEROS.len());
-        crc = crc32c::crc32c_append(crc, &ZEROS[..length]);
-        count -= length;
+/// The Castagnoli polynomial. As in a CRC, the highest bit is the coefficient of x^0.
+const POLYNOMIAL: u32 = 0x82f6_3b78;
+
+/// `FACTORS[i][j]` is x^(8 * j * 256^i), which shifts a CRC by `j << 8 * i` bytes.
+static FACTORS: LazyLock<[[u32; 256]; 4]> = LazyLock::new(|| {
+    let mut factors = [[0; 256]; 4];
+    let mut step = 1 << (31 - 8);
+    for row in &mut factors {
+        let mut factor = 1 << 31;
+        for entry in row {
+            *entry = factor;
+            factor = multiply(factor, step);
+        }
+        step = factor;
+    }
+    factors
+});
+
+/// `crc32c_combine(crc, 0, bytes)`, which takes microseconds, because it builds its factors anew for each call.
+fn shift(mut crc: u32, bytes: u32) -> u32 {
+    for (row, digit) in FACTORS.iter().zip(bytes.to_le_bytes()) {
+        if digit != 0 {
+            crc = multiply(crc, row[usize::from(digit)]);
+        }
     }
     crc
+}
+
+/// Multiplies two polynomials, modulo [`POLYNOMIAL`].
+fn multiply(a: u32, mut b: u32) -> u32 {
+    let mut product = 0;
+    for bit in (0..32).rev() {
+        product ^= b * (a >> bit & 1);
+        b = (b >> 1) ^ (POLYNOMIAL * (b & 1));
+    }
+    product
 }
 
 /// The digests of the changes up to `last` that a hash includes, in revision order. Of those up to the compact revision,
@@ -95,4 +124,14 @@ pub(super) fn scan(
 
     digests.sort_unstable_by_key(|digest| digest.position);
     Ok(Some(digests))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn shift_agrees_with_the_library() {
+        for bytes in [1, 255, 256, 1100, 70_000, 20_000_000] {
+            assert_eq!(super::shift(0x1234_5678, bytes), crc32c::crc32c_combine(0x1234_5678, 0, bytes as usize));
+        }
+    }
 }

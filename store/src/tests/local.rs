@@ -12,7 +12,7 @@ use pintle_base::task;
 use pintle_proto::store_v1::Reply;
 use pintle_proto::store_v1::reply::Outcome;
 use pintle_raft::offline::Founding;
-use pintle_raft::{Lane, LeaderCallError, LeaderHandler, LogId, Peer, StateMachine};
+use pintle_raft::{Committed, Lane, LeaderCallError, LeaderHandler, LogId, Payload, Peer, StateMachine};
 use prost::Message;
 use ring::digest::{SHA256, digest};
 use tempfile::TempDir;
@@ -74,6 +74,25 @@ impl Local {
     pub fn apply(&self, operations: &[Operation]) -> Vec<(i64, Outcome)> {
         let commands: Vec<Bytes> = operations.iter().map(|operation| command(operation.clone(), None)).collect();
         self.log.entry(&commands).into_iter().map(read).collect()
+    }
+
+    /// Offers all of `entries`, each with its term, to the state machine at once, as a follower that is behind does.
+    /// Returns the replies of each entry, grouped by the write that had it.
+    pub fn apply_batches(&self, entries: &[(u64, Vec<Operation>)]) -> Vec<Vec<Vec<(i64, Outcome)>>> {
+        let committed = |(term, operations): &(u64, Vec<Operation>)| {
+            let log_id = LogId { term: *term, index: self.log.index.fetch_add(1, Ordering::SeqCst) + 1 };
+            let commands = operations.iter().map(|operation| command(operation.clone(), None));
+            Committed { log_id, payload: Payload::Commands(commands.collect()) }
+        };
+        let mut left: Vec<Committed> = entries.iter().map(committed).collect();
+
+        let mut writes = Vec::new();
+        while !left.is_empty() {
+            let applied = self.log.machine.lock().apply_batch(&left).expect("apply");
+            left.drain(..applied.len());
+            writes.push(applied.into_iter().map(|replies| replies.into_iter().map(read).collect()).collect());
+        }
+        writes
     }
 
     pub fn one(&self, operation: Operation) -> (i64, Outcome) {

@@ -2,6 +2,7 @@
 //! incidents of etcd.
 
 mod auth;
+mod batches;
 mod front;
 mod gateway;
 pub(crate) mod history;

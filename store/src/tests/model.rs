@@ -322,4 +322,20 @@ proptest! {
             prop_assert_eq!(hash_of(&single), hash_of(&batched));
         }
     }
+
+    #[test]
+    fn entries_that_share_a_write_give_the_same_replies_and_state(steps in steps()) {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
+        let (single, batched) = (Local::open(), Local::open());
+        let mut model = Model::new();
+        let operations = steps.iter().filter_map(|step| advance(&mut model, step));
+        let entries: Vec<_> = operations.map(|operation| (1, vec![operation])).collect();
+
+        let expected: Vec<_> = entries.iter().map(|(_, operations)| single.apply(operations)).collect();
+        prop_assert_eq!(batched.apply_batches(&entries).concat(), expected);
+
+        compare(&batched, &model, &runtime);
+        let state = |local: &Local| local.engine().current().state().expect("state");
+        prop_assert_eq!(state(&single), state(&batched));
+    }
 }
