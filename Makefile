@@ -46,7 +46,7 @@ build-dev: setup-build link # The binaries that the tests use too
 build: setup-build link ## Build target/release/pintle and pintle-jepsen, fully optimised
 	@scripts/build --release --locked -p pintle -p pintle-jepsen
 
-package: setup-build ## Build a Debian package and a tar archive in dist/, with RocksDB compiled in
+package: setup-build setup-package ## Build a Debian package and a tar archive in dist/, with RocksDB compiled in
 	@scripts/package
 
 unpacked: package link # The packaged binaries in target/unpacked, for measurements

@@ -11,6 +11,9 @@ export CARGO_TARGET_DIR
 rocksdb_version=$(sed -n '/^name = "librocksdb-sys"$/{n;s/^version = ".*+\(.*\)"$/\1/p}' \
     "$(dirname "${BASH_SOURCE[0]}")/../Cargo.lock")
 
+# The major version of rustc's LLVM.
+llvm_major() { rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p'; }
+
 # Whether the user has left the choice of RocksDB to these scripts.
 rocksdb_is_default() { [ -z "${ROCKSDB_LIB_DIR:-}" ] && [ "${ROCKSDB_COMPILE:-}" != 1 ]; }
 
