@@ -51,7 +51,7 @@ pub(crate) fn get_mut<'a>(value: &'a mut Value, name: &str) -> Option<&'a mut Va
     }
 }
 
-fn member<'a>(members: &'a Object, name: &str) -> Option<&'a Value> {
+pub(crate) fn member<'a>(members: &'a Object, name: &str) -> Option<&'a Value> {
     match members.len() {
         0..=FEW_MEMBERS => members.iter().find_map(|(other, value)| (other == name).then_some(value)),
         _ => members.get(name),

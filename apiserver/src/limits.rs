@@ -148,7 +148,7 @@ pub const GZIP_IN_PIECES: usize = 2 * 1024 * 1024;
 
 /// The older objects of a kind are compressed in the cache once it has this many. Below that, the memory saved is not
 /// worth decompressing them for each list.
-pub const PACKED_FROM: usize = 5_000;
+pub const PACKED_FROM: usize = 2_000;
 /// Neighbours on each side that are searched for a compressed object whose dictionary can be reused.
 pub const PACKED_NEIGHBOURS: usize = 32;
 

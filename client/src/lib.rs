@@ -40,6 +40,8 @@ pub use leader::{LeaderGate, Leadership};
 pub use lease::LeaderLease;
 pub use object::Key;
 pub use pintle_rules::LabelQuery;
+#[doc(hidden)]
+pub use pintle_rules::pod_view::{self, PodView};
 pub use reflector::{Index, ObjectEvent, Reflectors, SharedReflector};
 pub use remote::{Connection, remote};
 pub use work_queue::WorkQueue;

@@ -3,11 +3,10 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::DaemonSet;
-use k8s_openapi::api::core::v1::{Node, NodeSelector, Pod, PodSpec};
+use k8s_openapi::api::core::v1::{Affinity, Node, NodeSelector};
 use kube::ResourceExt;
 use pintle_rules::placement::NodeQuery;
-
-use crate::runtime::pods::is_finished;
+use pintle_rules::pod_view::PodView;
 
 pub const LABEL: &str = "node-role.kubernetes.io/control-plane";
 /// Annotation of a Node: a server has set [`LABEL`], and will not set it again.
@@ -22,24 +21,25 @@ pub(crate) fn is_dedicated(node: &Node) -> bool {
 
 /// Names a workload that fits `node` only without [`LABEL`]. DaemonSets are checked by their templates, because their
 /// pods select a node by its name.
-pub fn displaced_workload(node: &Node, daemon_sets: &[Arc<DaemonSet>], pods: &[Arc<Pod>]) -> Option<String> {
+pub fn displaced_workload(node: &Node, daemon_sets: &[Arc<DaemonSet>], pods: &[Arc<PodView>]) -> Option<String> {
     for set in daemon_sets {
         let template = set.spec.as_ref().and_then(|spec| spec.template.spec.as_ref());
-        if template.is_some_and(|spec| excludes_label(spec, node)) {
+        if template.is_some_and(|spec| excludes_label(spec.affinity.as_ref(), node)) {
             return Some(format!("DaemonSet {}/{}", set.namespace().unwrap_or_default(), set.name_any()));
         }
     }
     for pod in pods {
         let Some(spec) = &pod.spec else { continue };
-        if spec.node_name == node.metadata.name && !is_finished(pod) && excludes_label(spec, node) {
+        if spec.node_name == node.metadata.name && !pod.is_finished() && excludes_label(spec.affinity.as_deref(), node)
+        {
             return Some(format!("pod {}/{}", pod.namespace().unwrap_or_default(), pod.name_any()));
         }
     }
     None
 }
 
-fn excludes_label(spec: &PodSpec, node: &Node) -> bool {
-    let Some(selector) = required_affinity(spec) else { return false };
+fn excludes_label(affinity: Option<&Affinity>, node: &Node) -> bool {
+    let Some(selector) = affinity.and_then(required_selector) else { return false };
     let query = NodeQuery::compile(&selector.node_selector_terms);
     let mut labelled = node.labels().clone();
     labelled.insert(LABEL.to_owned(), String::new());
@@ -48,8 +48,8 @@ fn excludes_label(spec: &PodSpec, node: &Node) -> bool {
     query.matches(&name, node.labels()) && !query.matches(&name, &labelled)
 }
 
-fn required_affinity(spec: &PodSpec) -> Option<&NodeSelector> {
-    spec.affinity.as_ref()?.node_affinity.as_ref()?.required_during_scheduling_ignored_during_execution.as_ref()
+fn required_selector(affinity: &Affinity) -> Option<&NodeSelector> {
+    affinity.node_affinity.as_ref()?.required_during_scheduling_ignored_during_execution.as_ref()
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@
 //!     }
 //! }
 //! ```
-//! It is built from a [`runtime::Context`] (`context.reflectors.of::<Pod>()`, `context.recorder("name")`) and added in
+//! It is built from a [`runtime::Context`] (`context.reflectors.of::<PodView>()`, `context.recorder("name")`) and added in
 //! [`start`] by one line. Work without keys, such as a periodic check, is added with [`runtime::Runtime::add_loop`].
 //!
 //! # Invariants
@@ -90,7 +90,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
-use k8s_openapi::api::core::v1::{Namespace, Node, Pod, ResourceQuota, Service};
+use k8s_openapi::api::core::v1::{Namespace, Node, ResourceQuota, Service};
 use k8s_openapi::api::networking::v1::ServiceCIDR;
 use k8s_openapi::api::rbac::v1::ClusterRole;
 use pintle_api::tokens::jwt;
@@ -98,6 +98,7 @@ use pintle_base::liveness::LivenessClock;
 use pintle_base::task;
 use pintle_client::{Clients, LeaderGate, LeaderLease, Reflectors};
 use pintle_kinds as _;
+use pintle_rules::pod_view::PodView;
 
 pub use keys::KeyUpdates;
 use runtime::{Context, Runtime, dependencies};
@@ -164,18 +165,18 @@ pub fn start_selected(
     runtime.build_pausable(replicationcontroller::controller);
     runtime.build_pausable(deployment::Deployments::new);
     runtime.build_pausable(job::Jobs::new);
-    runtime.build(job::Orphans::new).keyed_by(reflectors.of::<Pod>()).waits_for(dependencies::any("Job"));
+    runtime.build(job::Orphans::new).keyed_by(reflectors.of::<PodView>()).waits_for(dependencies::any("Job"));
     runtime.build_pausable(cronjob::CronJobs::new).keyed_by(reflectors.of::<CronJob>());
     runtime.build(ttl_after_finished::EndedJobs::new).keyed_by(reflectors.of::<Job>());
     runtime.build_pausable(statefulset::StatefulSets::new);
     runtime.build_pausable(daemonset::DaemonSets::new);
     runtime.scope(|runtime, context| {
-        let members = endpoints::Members::new(context);
-        runtime.build(|context| endpoints::EndpointsOf::new(context, members.clone()));
-        runtime.build(|context| disruption::Disruptions::new(context, members.clone()));
-        runtime.build(|context| endpointslice::EndpointSlices::new(context, members));
+        let members = endpoints::Membership::new(context);
+        runtime.build(|context| endpoints::EndpointsOf::with(context, members.clone()));
+        runtime.build(|context| disruption::Disruptions::with(context, members.clone()));
+        runtime.build(|context| endpointslice::EndpointSlices::with(context, members));
     });
-    runtime.build(disruption::StaleTargets::new).keyed_by(reflectors.of::<Pod>());
+    runtime.build(disruption::StaleTargets::new).keyed_by(reflectors.of::<PodView>());
     runtime.build_pausable(podautoscaler::Autoscalers::new).keyed_by(reflectors.of::<HorizontalPodAutoscaler>());
     runtime.build(endpointslicemirroring::Mirrors::new);
     runtime
@@ -242,7 +243,7 @@ pub fn start_selected(
         let cleaner = legacy_token_cleaner::LegacyTokenCleaner::new(context);
         let secrets = cleaner.secrets.clone();
         // A list omits unreadable pods. Only the cache knows of them.
-        let _pods = context.reflectors.of::<Pod>();
+        let _pods = context.reflectors.of::<PodView>();
         runtime.register(cleaner).keyed_by(secrets).waits_for(dependencies::any("Pod"));
     });
     runtime.build(token_cleaner::TokenCleaner::new);
@@ -262,8 +263,8 @@ pub fn start_selected(
     runtime.build(persistent_volumes::local::Provisioner::new);
     runtime.build(|context| persistent_volumes::local::Remover::new(context).with_retention(volume_retention));
     runtime.build(persistent_volumes::deleted::Recoverer::new).keyed_by(reflectors.of::<Node>());
-    runtime.build_pausable(persistent_volumes::ephemeral::EphemeralClaims::new).keyed_by(reflectors.of::<Pod>());
-    runtime.build_pausable(resource_claim::Templates::new).keyed_by(reflectors.of::<Pod>());
+    runtime.build_pausable(persistent_volumes::ephemeral::EphemeralClaims::new).keyed_by(reflectors.of::<PodView>());
+    runtime.build_pausable(resource_claim::Templates::new).keyed_by(reflectors.of::<PodView>());
     runtime.build(resource_claim::Reservations::new).waits_for(dependencies::user_of_claim);
     runtime.scope(|runtime, context| {
         let devices = Arc::new(device_taints::Caches::new(context));
@@ -283,7 +284,7 @@ pub fn start_selected(
         .keyed_by(reflectors.of::<ResourceQuota>());
     runtime.scope(|runtime, context| {
         // The collector has its own watches. Waiting for the largest cache keeps its lists out of a server's start.
-        context.reflectors.of::<Pod>();
+        context.reflectors.of::<PodView>();
         if !selection.is_enabled(selection::GARBAGE_COLLECTOR) {
             // Quotas learn of deletions from the collector's watches.
             let departures = departures.clone();

@@ -4,15 +4,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
+use k8s_openapi::api::core::v1::{Namespace, Node};
 use parking_lot::Mutex;
 use pintle_base::clock::{self, Instant};
 use pintle_client::ObjectEvent;
+use pintle_rules::pod_view::PodView;
 use tokio::sync::Notify;
 
 use crate::framework::{Change, ClusterEvent, Profiles, Sources};
 use crate::queue::Queue;
-use crate::state::{Cache, NodeInfo, PodInfo};
+use crate::state::{BoundPods, Cache, NodeInfo, PodInfo};
 
 /// The queue and cache, shared by the event handlers and the driver. Cheap to clone.
 #[derive(Clone)]
@@ -57,7 +58,7 @@ impl Shared {
         result
     }
 
-    fn is_ours(&self, pod: &Pod) -> bool {
+    fn is_ours(&self, pod: &PodView) -> bool {
         let name = pod.spec.as_ref().and_then(|spec| spec.scheduler_name.as_deref()).unwrap_or("default-scheduler");
         self.profiles.named(name).is_some()
     }
@@ -82,7 +83,8 @@ pub(crate) fn connect(sources: &Sources, shared: &Shared) {
     let sink = shared.clone();
     sources.of().on_event(move |event| on_node(&sink, event));
     let sink = shared.clone();
-    sources.of().on_event(move |event| on_pod(&sink, event));
+    let bound_pods = Mutex::new(BoundPods::default());
+    sources.pods().on_event(move |event| on_pod(&sink, &mut bound_pods.lock(), event));
 }
 
 fn on_node(shared: &Shared, event: &ObjectEvent<Node>) {
@@ -139,14 +141,15 @@ enum Standing {
     Elsewhere,
 }
 
-fn standing(shared: &Shared, pod: &Pod) -> Standing {
-    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-    let bound = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).is_some_and(|node| !node.is_empty());
-    match (phase, bound) {
-        (Some("Succeeded" | "Failed"), _) => Standing::Elsewhere,
-        (_, true) => Standing::Bound,
-        (_, false) if pod.metadata.deletion_timestamp.is_none() && shared.is_ours(pod) => Standing::Pending,
-        (_, false) => Standing::Elsewhere,
+fn standing(shared: &Shared, pod: &PodView) -> Standing {
+    if pod.is_finished() {
+        Standing::Elsewhere
+    } else if pod.node().is_some() {
+        Standing::Bound
+    } else if pod.metadata.deletion_timestamp.is_none() && shared.is_ours(pod) {
+        Standing::Pending
+    } else {
+        Standing::Elsewhere
     }
 }
 
@@ -158,11 +161,11 @@ fn pod_change(old: &PodInfo, new: &PodInfo) -> ClusterEvent {
 }
 
 /// The pod's nominated node.
-fn nominated(pod: &Pod) -> Option<&str> {
+fn nominated(pod: &PodView) -> Option<&str> {
     pod.status.as_ref()?.nominated_node_name.as_deref().filter(|name| !name.is_empty())
 }
 
-fn on_pod(shared: &Shared, event: &ObjectEvent<Pod>) {
+fn on_pod(shared: &Shared, bound_pods: &mut BoundPods, event: &ObjectEvent<PodView>) {
     let pod = event.object();
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let after = if event.is_deleted() { Standing::Elsewhere } else { standing(shared, pod) };
@@ -170,16 +173,22 @@ fn on_pod(shared: &Shared, event: &ObjectEvent<Pod>) {
         ObjectEvent::Updated { old, .. } => Some(old),
         ObjectEvent::Added(_) | ObjectEvent::Deleted(_) => None,
     };
-    // Rebuilt even after an irrelevant change. Otherwise the cache would keep the old pod in memory beside the
-    // reflector's new one.
-    let info = (after != Standing::Elsewhere).then(|| Arc::new(PodInfo::new(Arc::clone(pod))));
+    let info = match after {
+        Standing::Bound => Some(Arc::new(bound_pods.info(pod))),
+        Standing::Pending => Some(Arc::new(PodInfo::of(pod))),
+        Standing::Elsewhere => None,
+    };
     let now = clock::now();
     shared.with(|inner| match info {
         Some(info) if after == Standing::Bound => {
             inner.queue.remove(uid);
-            let was_bound = inner.cache.set_pod(&info).filter(|before| before.node().is_some());
-            let change = was_bound.map_or(ClusterEvent::POD_ADDED, |before| pod_change(&before, &info));
-            inner.notify_queue(change, info.node().unwrap_or_default(), Some(&info), now);
+            let node = pod.node().unwrap_or_default();
+            let was_assumed = inner.cache.is_assumed(uid);
+            let change = match inner.cache.set_pod_on(&info, node) {
+                Some(before) if !was_assumed => pod_change(&before, &info),
+                _ => ClusterEvent::POD_ADDED,
+            };
+            inner.notify_queue(change, node, Some(&info), now);
         }
         Some(info) => {
             // Skip an assumed pod: its binding is in progress, and the next event will carry the node.
@@ -195,8 +204,9 @@ fn on_pod(shared: &Shared, event: &ObjectEvent<Pod>) {
             if let Some(nominee) = inner.cache.nomination(uid).map(|nomination| Arc::clone(&nomination.pod)) {
                 inner.denominate_and_wake(&nominee, now);
             }
+            let node = inner.cache.node_of(uid).unwrap_or_default().to_owned();
             if let Some(gone) = inner.cache.remove_pod(uid) {
-                inner.notify_queue(ClusterEvent::POD_GONE, gone.node().unwrap_or_default(), Some(&gone), now);
+                inner.notify_queue(ClusterEvent::POD_GONE, &node, Some(&gone), now);
             }
         }
     });

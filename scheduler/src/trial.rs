@@ -9,11 +9,12 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use k8s_openapi::api::scheduling::v1alpha2::PodGroup;
 use pintle_client::{Key, Reflectors};
+use pintle_rules::pod_view::PodView;
 
 use crate::config::Configuration;
 use crate::cycle::{self, Cycle, Verdict};
 use crate::framework::{CycleState, Profiles, Rejection, Sources};
-use crate::state::{Cache, PodInfo, Snapshot};
+use crate::state::{BoundPods, Cache, PodInfo, Snapshot};
 
 /// Where a pod would go.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,7 +44,8 @@ impl Trial {
     pub async fn with(reflectors: &Reflectors, configuration: &Configuration) -> Result<Self, String> {
         // Older servers have no PodGroups.
         let profiles = configuration.profiles(&Sources::new(reflectors).without::<PodGroup>())?.0;
-        let (namespaces, nodes, pods) = (reflectors.of::<Namespace>(), reflectors.of::<Node>(), reflectors.of::<Pod>());
+        let (namespaces, nodes, pods) =
+            (reflectors.of::<Namespace>(), reflectors.of::<Node>(), reflectors.of::<PodView>());
         reflectors.ready().await;
         let mut cache = Cache::default();
         for meta in namespaces.list().iter().map(|namespace| &namespace.metadata) {
@@ -51,12 +53,10 @@ impl Trial {
                 .set_namespace(meta.name.as_deref().unwrap_or_default(), Some(meta.labels.clone().unwrap_or_default()));
         }
         nodes.list().iter().for_each(|node| cache.set_node(node));
+        let mut bound_pods = BoundPods::default();
         for pod in pods.list() {
-            let is_over =
-                matches!(pod.status.as_ref().and_then(|status| status.phase.as_deref()), Some("Succeeded" | "Failed"));
-            let pod = PodInfo::new(pod);
-            if pod.node().is_some() && !is_over {
-                cache.set_pod(&Arc::new(pod));
+            if let Some(node) = pod.node().filter(|_| !pod.is_finished()) {
+                cache.set_pod_on(&Arc::new(bound_pods.info(&pod)), node);
             }
         }
         Ok(Self { profiles, cache, snapshot: Snapshot::default(), cycle: Cycle::new(None) })

@@ -40,19 +40,27 @@ pub fn annotation<'m>(meta: &'m ObjectMeta, name: &str) -> Option<&'m str> {
 
 /// The name of the PVC behind a volume of `pod`.
 pub fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
+    claim_name(&pod.metadata, volume)
+}
+
+pub(crate) fn claim_name(pod: &ObjectMeta, volume: &Volume) -> Option<String> {
     match (&volume.persistent_volume_claim, &volume.ephemeral) {
         (Some(claim), _) => Some(claim.claim_name.clone()),
-        (None, Some(_)) => Some(format!("{}-{}", pod.metadata.name.as_deref().unwrap_or_default(), volume.name)),
+        (None, Some(_)) => Some(format!("{}-{}", pod.name.as_deref().unwrap_or_default(), volume.name)),
         (None, None) => None,
     }
 }
 
 /// The PVCs of a pod. The value is true for those of generic ephemeral volumes.
 pub fn claims_of(pod: &Pod) -> BTreeMap<Key, bool> {
-    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref());
+    claims_in(&pod.metadata, volumes.unwrap_or_default())
+}
+
+pub(crate) fn claims_in(pod: &ObjectMeta, volumes: &[Volume]) -> BTreeMap<Key, bool> {
+    let namespace = pod.namespace.as_deref().unwrap_or_default();
     let own = |volume: &Volume| volume.persistent_volume_claim.is_none();
-    volumes.filter_map(|volume| Some((Key::new(namespace, claim_of(pod, volume)?), own(volume)))).collect()
+    volumes.iter().filter_map(|volume| Some((Key::new(namespace, claim_name(pod, volume)?), own(volume)))).collect()
 }
 
 /// Whether `pod` controls the PVC, as it must for a generic ephemeral volume.

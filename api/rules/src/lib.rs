@@ -22,6 +22,8 @@ pub mod gateways;
 pub mod ingress_status;
 mod object;
 pub mod placement;
+#[doc(hidden)]
+pub mod pod_view;
 pub mod policies;
 pub mod promoted;
 #[doc(hidden)]

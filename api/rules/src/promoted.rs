@@ -1,5 +1,5 @@
 //! The `v1` of kinds that `k8s-openapi` has only as beta versions, because it is kept at Kubernetes 1.36
-//! (docs/internals/adr/0051). The parts that the promotion left unchanged are those of the beta version.
+//! (docs/internals/adr/0089). The parts that the promotion left unchanged are those of the beta version.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! Internal. Pods that are not ready only because of their node. They passed their last readiness probe, so they are
 //! better than no endpoint at all.
 
-use k8s_openapi::api::core::v1::Pod;
+use crate::pod_view::PodView;
 
 /// Why a pod that was ready has been taken out of its Services.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,9 +21,8 @@ impl Withdrawal {
         }
     }
 
-    pub fn of(pod: &Pod) -> Option<Self> {
-        let conditions = pod.status.as_ref()?.conditions.as_ref()?;
-        let unready = conditions.iter().find(|condition| condition.type_ == "Ready" && condition.status == "False")?;
+    pub fn of(pod: &PodView) -> Option<Self> {
+        let unready = pod.condition("Ready").filter(|condition| condition.status == "False")?;
         let reason = unready.reason.as_deref()?;
         [Self::NodeSilent, Self::NodeShutdown].into_iter().find(|withdrawal| withdrawal.reason() == reason)
     }

@@ -8,6 +8,7 @@ use serde_json::{Map, Value};
 
 use super::{leaf, wire::Writer};
 use crate::schema::{self, Cardinality, Field, Message, Shape, Type};
+use crate::tree;
 
 type Object = Map<String, Value>;
 
@@ -58,7 +59,7 @@ fn structure(out: &mut Writer, message: &Message, object: Option<&Object>) {
             }
             out.close(field.number, end);
         } else {
-            member(out, field, object.and_then(|o| o.get(field.json)).filter(|v| !v.is_null()));
+            member(out, field, object.and_then(|object| tree::member(object, field.json)).filter(|v| !v.is_null()));
         }
     }
 }

@@ -18,7 +18,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use k8s_openapi::api::scheduling::v1alpha2::PodGroup;
 use k8s_openapi::api::storage::v1::{CSIDriver, StorageClass, VolumeAttachment};
-use pintle_client::{Reflectors, json};
+use pintle_client::{PodView, Reflectors, json};
 
 macro_rules! instantiate {
     ($($kind:ty),+ $(,)?) => {$(
@@ -31,6 +31,8 @@ macro_rules! instantiate {
 /// Never called: naming the functions makes rustc compile them here, and the linker drops those that nobody uses.
 #[inline(never)]
 pub fn instantiate() {
+    black_box(Reflectors::selected::<PodView> as fn(_, _) -> _);
+    black_box(json::decode::<PodView> as fn(_) -> _);
     instantiate![
         CSIDriver,
         ConfigMap,

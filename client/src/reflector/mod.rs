@@ -11,6 +11,7 @@
 
 mod feed;
 mod index;
+mod pod_views;
 mod quarantine;
 mod registry;
 mod sink;
@@ -73,11 +74,13 @@ type Handler<K> = Box<dyn Fn(&ObjectEvent<K>) + Send + Sync>;
 #[doc(alias = "informer")]
 pub struct SharedReflector<K> {
     inner: Arc<Inner<K>>,
+    /// This is the handle through which a feed changes the cache.
+    is_feed: bool,
 }
 
 impl<K> Clone for SharedReflector<K> {
     fn clone(&self) -> Self {
-        Self { inner: Arc::clone(&self.inner) }
+        Self { inner: Arc::clone(&self.inner), is_feed: self.is_feed }
     }
 }
 
@@ -85,6 +88,8 @@ struct Inner<K> {
     objects: RwLock<BTreeMap<Key, Arc<K>>>,
     /// Held while handlers run, so that a new handler's replay and the feed do not interleave.
     handlers: Mutex<Vec<Handler<K>>>,
+    /// A further handler, of the changes that do not come from a feed.
+    on_direct_change: OnceLock<Handler<K>>,
     progress: watch::Sender<Progress>,
     /// The index of [`Index::by_controller`], shared by all its users.
     by_controller: OnceLock<Arc<RwLock<IndexMaps>>>,
@@ -140,12 +145,13 @@ impl<K: Reflected> SharedReflector<K> {
         let inner = Inner {
             objects: RwLock::default(),
             handlers: Mutex::default(),
+            on_direct_change: OnceLock::new(),
             progress: watch::channel(Progress::default()).0,
             by_controller: OnceLock::new(),
             undecodable: Quarantine::new(quarantined),
             unhandled: Quarantine::new(quarantined),
         };
-        Self { inner: Arc::new(inner) }
+        Self { inner: Arc::new(inner), is_feed: false }
     }
 
     pub fn get(&self, key: &Key) -> Option<Arc<K>> {
@@ -168,6 +174,14 @@ impl<K: Reflected> SharedReflector<K> {
         let objects = self.inner.objects.read();
         let rest = objects.range((Bound::Included(&from), Bound::Unbounded));
         rest.take_while(|(key, _)| key.namespace == namespace).map(|(_, object)| Arc::clone(object)).collect()
+    }
+
+    /// The first object after `key`, and the last one up to and including it.
+    fn neighbours(&self, key: &Key) -> [Option<Arc<K>>; 2] {
+        let objects = self.inner.objects.read();
+        let after = objects.range((Bound::Excluded(key), Bound::Unbounded)).next();
+        let up_to = objects.range((Bound::Unbounded, Bound::Included(key))).next_back();
+        [after, up_to].map(|entry| entry.map(|(_, object)| Arc::clone(object)))
     }
 
     /// Internal. The objects that exist, but that the cache or its indexes may lack. Check them before acting on the
@@ -234,11 +248,12 @@ impl<K: Reflected> SharedReflector<K> {
     }
 
     fn dispatch(&self, handlers: &[Handler<K>], events: &[ObjectEvent<K>]) {
+        let on_direct_change = self.inner.on_direct_change.get().filter(|_| !self.is_feed);
         for event in events {
             let metadata = event.object().meta();
             let failed_before = self.inner.unhandled.contains(metadata);
             let mut is_handled = true;
-            for handler in handlers {
+            for handler in handlers.iter().chain(on_direct_change) {
                 is_handled &= self.notify(handler, event, failed_before);
             }
 

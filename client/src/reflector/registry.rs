@@ -7,8 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::future::{BoxFuture, FutureExt, Shared, join_all};
+use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use pintle_base::{clock, task};
+use pintle_rules::pod_view::PodView;
 
 use super::{Quarantined, Reflected, Selection, SharedReflector, Source, feed, trim};
 use crate::limits;
@@ -78,7 +80,10 @@ impl Reflectors {
             Arc::new(Selected { reflector, selection })
         });
         let selected = entry.as_any().downcast_ref::<Selected<K>>();
-        selected.expect("invariant: an entry is stored under the type it was made for").reflector.clone()
+        let reflector =
+            selected.expect("invariant: an entry is stored under the type it was made for").reflector.clone();
+        connect_pods_to_views(&kinds);
+        reflector
     }
 
     /// Resolves once every reflector started so far has its first complete list.
@@ -116,6 +121,19 @@ impl Reflectors {
         }
         entries
     }
+}
+
+fn connect_pods_to_views(kinds: &HashMap<Id, Arc<dyn Entry>>) {
+    if let Some(pods) = reflector_of_all::<Pod>(kinds)
+        && let Some(views) = reflector_of_all::<PodView>(kinds)
+    {
+        pods.forward_direct_changes(views.clone());
+    }
+}
+
+fn reflector_of_all<K: Reflected>(kinds: &HashMap<Id, Arc<dyn Entry>>) -> Option<&SharedReflector<K>> {
+    let entry = kinds.get(&(TypeId::of::<K>(), Selection::all()))?;
+    Some(&entry.as_any().downcast_ref::<Selected<K>>()?.reflector)
 }
 
 /// Internal. The waits of a new leader for its caches. Each cache is compared with the server once, however many

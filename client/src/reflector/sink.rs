@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::pod_views::share_parts;
 use super::{Changes, Quarantined, Reflected, SharedReflector};
 use crate::object::Key;
 
@@ -64,6 +65,7 @@ pub(super) trait Sink: Send {
 
 /// The sink of `reflector`. `trim` removes the fields that no reader needs.
 pub(super) fn of<K: Reflected>(reflector: SharedReflector<K>, trim: fn(&mut K)) -> Box<dyn Sink> {
+    let reflector = SharedReflector { is_feed: true, ..reflector };
     Box::new(Typed { reflector, trim, listed: Vec::new(), listed_undecodable: Vec::new() })
 }
 
@@ -96,6 +98,7 @@ impl<K: Reflected> Sink for Typed<K> {
     fn accept(&mut self, change: Change, json: &str) -> serde_json::Result<Option<String>> {
         let mut object: K = crate::json::decode(json)?;
         (self.trim)(&mut object);
+        share_parts(&mut object, &self.reflector, self.listed.last());
         let version = object.meta().resource_version.clone();
         let quarantined = self.reflector.inner.undecodable.contains(object.meta()).then(|| Key::of(object.meta()));
 

@@ -22,7 +22,7 @@ use pintle_base::task::Group;
 use pintle_client::{Key, Reflectors};
 use pintle_cluster::history;
 use pintle_cluster::identity::Identity;
-use pintle_dashboard::{API, Dashboard, Member, MemberState, Members, PAGE, Term, files};
+use pintle_dashboard::{API, Endpoints, Member, MemberState, Members, PAGE, Term, files};
 use pintle_diagnose::{Refusal, Source};
 use pintle_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use pintle_raft as raft;
@@ -61,7 +61,7 @@ pub fn mount(
         Box::pin(std::future::ready(files::serve(&request).map(Body::from)))
     };
     api.mount(Mount { path: PAGE, access: Access::Anybody, serve: Arc::new(serve) });
-    let dashboard = Dashboard { servers, pods: reflectors.of(), nodes: reflectors.of() };
+    let dashboard = Endpoints { servers, pods: reflectors.of(), nodes: reflectors.of() };
     let routes =
         Arc::new(Routes { dashboard, api: api.clone(), collector: api.collector(), reflectors: reflectors.clone() });
     let serve = move |request: Request| -> BoxFuture<'static, Response> {
@@ -71,7 +71,7 @@ pub fn mount(
 }
 
 struct Routes {
-    dashboard: Dashboard,
+    dashboard: Endpoints,
     api: ApiServer,
     collector: Collector,
     reflectors: Reflectors,

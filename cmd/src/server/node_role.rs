@@ -12,12 +12,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::apps::v1::DaemonSet;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::Node;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, ResourceExt};
 use pintle_base::clock;
 use pintle_base::error::Chain;
 use pintle_client::object::reference;
+use pintle_client::pod_view::PodView;
 use pintle_client::{Recorder, Reflectors};
 use pintle_cluster::blocking::blocking;
 use pintle_cluster::parts::Parts;
@@ -45,7 +46,7 @@ pub(super) async fn run(
         String::new()
     });
     let nodes = reflectors.of::<Node>();
-    let pods = reflectors.of::<Pod>();
+    let pods = reflectors.of::<PodView>();
     let daemon_sets = reflectors.of::<DaemonSet>();
     pods.ready().await;
     daemon_sets.ready().await;

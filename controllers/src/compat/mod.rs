@@ -1,5 +1,7 @@
 //! Names of earlier releases, kept so that code written against them compiles.
 
+pub mod pods;
+
 use std::collections::BTreeSet;
 
 use pintle_base::clock::Instant;

@@ -20,7 +20,7 @@ use pintle_client::{Index, Key, ObjectEvent, Recorder, SharedReflector};
 
 use crate::runtime::{
     Context, Controller, Deleted, Intake, Lead, Outcome, ReconcileError, Written, api, delete_same, is_already_exists,
-    is_not_found, is_terminating, message, path_segment, pods,
+    is_not_found, is_terminating, message, path_segment, pods, update_status,
 };
 use plan::{Next, Note};
 
@@ -200,7 +200,7 @@ impl CronJobs {
         let key = Key::of(&cron_job.metadata);
         let stored: Api<CronJob> = Api::namespaced(lead.client.clone(), &key.namespace);
         let changed = CronJob { status: Some(status), ..cron_job.clone() };
-        match stored.replace_status(&key.name, &PostParams::default(), &changed).await {
+        match update_status(&stored, cron_job, &changed).await {
             Ok(stored) => self.written.note(&stored.metadata),
             Err(error) if is_not_found(&error) => (),
             Err(error) => return Err(api("write the status of a cron job")(error)),

@@ -27,9 +27,9 @@ impl Server {
         let name = path.rsplit('/').next().unwrap_or_default();
         let found = self.jobs.iter().position(|job| job["metadata"]["name"] == name);
         match (method, found) {
-            ("PUT", _) if std::mem::take(&mut self.conflict) => refusal(409, "Conflict"),
-            ("PUT", _) => {
-                self.cron_job["status"] = body["status"].take();
+            ("PATCH", _) if std::mem::take(&mut self.conflict) => refusal(409, "Conflict"),
+            ("PATCH", _) => {
+                self.cron_job["status"] = crate::runtime::fake_api::patched(&self.cron_job, &body)["status"].take();
                 self.cron_job["metadata"]["resourceVersion"] = json!(self.version.to_string());
                 (200, self.cron_job.clone())
             }

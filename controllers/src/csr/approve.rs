@@ -14,7 +14,7 @@ use kube::{Api, Client};
 use pintle_api::tokens::bootstrap::{NAME_PREFIX, NAMESPACE, SINGLE_USE, USED_BY, USER_PREFIX};
 
 use super::plan::Claim;
-use crate::runtime::{ReconcileError, api, path_segment};
+use crate::runtime::{ReconcileError, api, path_segment, update};
 
 /// Returns the approval message, or `None` if the CSR needs manual approval.
 pub(super) async fn verdict(
@@ -83,9 +83,10 @@ async fn is_authorized(
 async fn use_token(client: &Client, id: &str, node: &str) -> Result<bool, ReconcileError> {
     let secrets: Api<Secret> = Api::namespaced(client.clone(), NAMESPACE);
     let name = format!("{NAME_PREFIX}{id}");
-    let Some(mut secret) = secrets.get_opt(&name).await.map_err(api("read a join token"))? else {
+    let Some(stored) = secrets.get_opt(&name).await.map_err(api("read a join token"))? else {
         return Ok(false); // withdrawn meanwhile
     };
+    let mut secret = stored.clone();
     let data = secret.data.get_or_insert_default();
     if data.get(SINGLE_USE).is_none_or(|value| value.0 != b"true") {
         return Ok(true);
@@ -96,7 +97,7 @@ async fn use_token(client: &Client, id: &str, node: &str) -> Result<bool, Reconc
             data.insert(USED_BY.to_owned(), ByteString(node.as_bytes().to_vec()));
             // The write carries the resourceVersion that was read: a second requester conflicts, retries and finds the
             // token used.
-            let marked = secrets.replace(&name, &PostParams::default(), &secret).await;
+            let marked = update(&secrets, &stored, &secret).await;
             marked.map(|_| true).map_err(api("mark a join token as used"))
         }
     }
@@ -143,7 +144,7 @@ mod tests {
                             format!("{} {}", body["spec"]["groups"][0], attributes["subresource"]).replace('"', "");
                         Some(json!({"spec": {}, "status": {"allowed": access == cluster.allowed}}))
                     }
-                    _ if method == "PUT" => {
+                    _ if method == "PATCH" => {
                         let used = body["data"]["used-by"].as_str().unwrap_or_default();
                         seen.lock().push(format!("{name} {used}").trim().to_owned());
                         Some(body)

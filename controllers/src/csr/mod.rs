@@ -16,7 +16,7 @@ use std::time::Duration;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
 use kube::Api;
-use kube::api::{DeleteParams, PostParams};
+use kube::api::DeleteParams;
 use pintle_base::clock;
 use pintle_client::object::time_now;
 use pintle_client::{Key, SharedReflector};
@@ -24,7 +24,7 @@ use pintle_client::{Key, SharedReflector};
 use crate::replaceable::Replaceable;
 use crate::runtime::{
     Context, Controller, Intake, Lead, Outcome, ReconcileError, api, delete_same, is_conflict, is_not_found,
-    path_segment,
+    path_segment, update_subresource,
 };
 use crate::selection::{CSR_APPROVER, CSR_CLEANER, CSR_SIGNER, Selection};
 
@@ -96,18 +96,18 @@ impl Controller for CertificateRequests {
                     return Ok(Outcome::After(RECHECK.min(remaining)));
                 };
                 status.conditions.get_or_insert_default().push(condition("Approved", "AutoApproved", why));
-                stored.replace_subresource("approval", &name, &PostParams::default(), &updated).await.map(drop)
+                update_subresource(&stored, &name, "approval", &request, &updated).await.map(drop)
             }
             plan::Next::Sign => {
                 match sign::sign(&self.authority.get(), &request) {
                     Ok(certificate) => status.certificate = Some(ByteString(certificate.into_bytes())),
                     Err(why) => status.conditions.get_or_insert_default().push(failed(&why)),
                 }
-                stored.replace_status(&name, &PostParams::default(), &updated).await.map(drop)
+                update_subresource(&stored, &name, "status", &request, &updated).await.map(drop)
             }
             plan::Next::Fail(why) => {
                 status.conditions.get_or_insert_default().push(failed(&why));
-                stored.replace_status(&name, &PostParams::default(), &updated).await.map(drop)
+                update_subresource(&stored, &name, "status", &request, &updated).await.map(drop)
             }
         };
         match result {
@@ -149,7 +149,7 @@ mod tests {
 
         let server = FakeApi::new(|_, body| (200, body.clone()));
         controller.reconcile(&Key::cluster("a b#1"), &server.lead).await.expect("reconciled");
-        let expected = "PUT /apis/certificates.k8s.io/v1/certificatesigningrequests/a%20b%231/status";
+        let expected = "PATCH /apis/certificates.k8s.io/v1/certificatesigningrequests/a%20b%231/status";
         assert_eq!(server.take_writes(), [expected]);
     }
 }

@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{
     Affinity, Node, NodeAffinity, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, Toleration,
 };
 use pintle_rules::placement::{NodeQuery, tolerates};
+use pintle_rules::pod_view::PodView;
 
 const NO_SCHEDULE: &str = "NoSchedule";
 const NO_EXECUTE: &str = "NoExecute";
@@ -114,7 +115,7 @@ pub(super) fn tie(pod: &mut Pod, node: &str) {
 }
 
 /// The node a pod is on, or is made for.
-pub(super) fn node_of(pod: &Pod) -> Option<&str> {
+pub(super) fn node_of(pod: &PodView) -> Option<&str> {
     let spec = pod.spec.as_ref()?;
     if let Some(name) = spec.node_name.as_deref().filter(|name| !name.is_empty()) {
         return Some(name);
@@ -181,13 +182,13 @@ mod tests {
         let spec = json!({"containers": [], "tolerations": [short], "affinity": {"nodeAffinity":
             {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}}});
         let mut pod: Pod = serde_json::from_value(json!({"spec": spec})).expect("pod");
-        assert_eq!(node_of(&pod), None);
+        assert_eq!(node_of(&PodView::from(&pod)), None);
         tie(&mut pod, "n1");
-        assert_eq!(node_of(&pod), Some("n1"));
+        assert_eq!(node_of(&PodView::from(&pod)), Some("n1"));
         let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_ref()).expect("tolerations");
         assert_eq!(tolerations.len(), TOLERATED.len());
         assert!(tolerations.iter().all(|toleration| toleration.toleration_seconds.is_none()));
         pod.spec.as_mut().expect("spec").node_name = Some("n2".to_owned());
-        assert_eq!(node_of(&pod), Some("n2"));
+        assert_eq!(node_of(&PodView::from(&pod)), Some("n2"));
     }
 }

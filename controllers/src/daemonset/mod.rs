@@ -14,9 +14,10 @@ mod work;
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, DaemonSetSpec, DaemonSetStatus};
-use k8s_openapi::api::core::v1::{Node, Pod, Taint};
+use k8s_openapi::api::core::v1::{Node, Taint};
 use pintle_client::object::{controller_of, reference};
 use pintle_client::{Index, Key, LabelQuery, ObjectEvent, SharedReflector};
+use pintle_rules::pod_view::PodView;
 use pintle_rules::selector::InvalidOperator;
 
 use crate::history::{self, RevisionSource};
@@ -71,7 +72,7 @@ impl DaemonSets {
     }
 
     /// Leaves out the pods of Nodes that are missing from the cache only because they do not decode.
-    fn without_unreadable_nodes(&self, own: &[Arc<Pod>]) -> Vec<Arc<Pod>> {
+    fn without_unreadable_nodes(&self, own: &[Arc<PodView>]) -> Vec<Arc<PodView>> {
         let mut unreadable = self.nodes.quarantined();
         unreadable.retain(|node| self.nodes.get(&node.key).is_none());
 
@@ -123,7 +124,11 @@ impl DaemonSets {
 }
 
 /// The `old` revisions beyond `revisionHistoryLimit`. Those that pods still run count, but are kept.
-fn expired(spec: &DaemonSetSpec, old: &[Arc<ControllerRevision>], own: &[Arc<Pod>]) -> Vec<Arc<ControllerRevision>> {
+fn expired(
+    spec: &DaemonSetSpec,
+    old: &[Arc<ControllerRevision>],
+    own: &[Arc<PodView>],
+) -> Vec<Arc<ControllerRevision>> {
     let limit = usize::try_from(spec.revision_history_limit.unwrap_or(10)).unwrap_or(usize::MAX);
     let live = |revision: &ControllerRevision| {
         let hash = hash_of(revision);
@@ -146,7 +151,7 @@ fn hash_of(revision: &ControllerRevision) -> String {
     label.or(revision.metadata.name.as_ref()).cloned().unwrap_or_default()
 }
 
-fn pod_hash(pod: &Pod) -> Option<&String> {
+fn pod_hash(pod: &PodView) -> Option<&String> {
     pod.metadata.labels.as_ref()?.get(plan::HASH)
 }
 
@@ -233,7 +238,7 @@ mod tests {
         let old: [Arc<ControllerRevision>; 3] = ["a", "b", "c"].map(|name| {
             Arc::new(serde_json::from_value(json!({"metadata": {"name": name}, "revision": 1})).expect("revision"))
         });
-        let pod: Pod = serde_json::from_value(json!({"metadata": {"labels": {(plan::HASH): "a"}}})).expect("pod");
+        let pod: PodView = serde_json::from_value(json!({"metadata": {"labels": {(plan::HASH): "a"}}})).expect("pod");
         let own = [Arc::new(pod)];
         for (limit, want) in [(None, ""), (Some(2), "b"), (Some(0), "b c")] {
             let spec = DaemonSetSpec { revision_history_limit: limit, ..DaemonSetSpec::default() };

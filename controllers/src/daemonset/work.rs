@@ -5,15 +5,16 @@ use std::sync::Arc;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, DaemonSetStatus};
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
-use kube::api::{Patch, PatchParams, PostParams};
+use kube::api::{Patch, PatchParams};
 use pintle_client::Key;
 use pintle_client::object::{controller_reference, reference};
+use pintle_rules::pod_view::PodView;
 use serde_json::json;
 
 use super::plan::{self, Step};
 use super::{DaemonSets, fit, hash_of, pod_hash};
 use crate::history;
-use crate::runtime::{Failure, Lead, ReconcileError, api, is_not_found, pods};
+use crate::runtime::{Failure, Lead, ReconcileError, api, is_not_found, pods, update_status};
 
 impl DaemonSets {
     pub(super) async fn execute(
@@ -34,10 +35,10 @@ impl DaemonSets {
     }
 
     /// Records upstream's Event for a finished daemon pod that is replaced.
-    fn record_replacement(&self, set: &DaemonSet, pod: &Pod, node: &str) {
+    fn record_replacement(&self, set: &DaemonSet, pod: &PodView, node: &str) {
         let (name, namespace) = (pod.metadata.name.as_deref(), pod.metadata.namespace.as_deref());
         let about = format!("{}/{} on node {node}", namespace.unwrap_or_default(), name.unwrap_or_default());
-        if pods::phase(pod) == "Failed" {
+        if pod.phase() == "Failed" {
             let message = format!("Found failed daemon pod {about}, will try to kill it");
             self.pods.recorder.warning(reference(set), "FailedDaemonPod", message);
         } else {
@@ -54,7 +55,7 @@ impl DaemonSets {
         key: &Key,
         present: &ControllerRevision,
         others: &mut Vec<Arc<ControllerRevision>>,
-        own: &[Arc<Pod>],
+        own: &[Arc<PodView>],
         lead: &Lead,
     ) -> Result<bool, ReconcileError> {
         let doubles: Vec<_> = others.extract_if(.., |other| other.data == present.data).collect();
@@ -62,7 +63,7 @@ impl DaemonSets {
         let mut is_merged = true;
         for double in doubles {
             let former = hash_of(&double);
-            let stored: Api<Pod> = Api::namespaced(lead.client.clone(), &key.namespace);
+            let stored: Api<PodView> = Api::namespaced(lead.client.clone(), &key.namespace);
             for pod in own.iter().filter(|pod| former != hash && pod_hash(pod) == Some(&former)) {
                 is_merged = false;
                 let name = pod.metadata.name.as_deref().unwrap_or_default();
@@ -92,7 +93,7 @@ impl DaemonSets {
         }
         let sets: Api<DaemonSet> = Api::namespaced(lead.client.clone(), &key.namespace);
         let changed = DaemonSet { status: Some(new), ..set.clone() };
-        match sets.replace_status(&key.name, &PostParams::default(), &changed).await {
+        match update_status(&sets, set, &changed).await {
             Err(error) if !is_not_found(&error) => Err(api("write the status")(error)),
             _ => Ok(()),
         }
@@ -134,7 +135,7 @@ mod tests {
             ("old", "PATCH /api/v1/namespaces/ns/pods/p"),
             ("new", "DELETE /apis/apps/v1/namespaces/ns/controllerrevisions/double"),
         ] {
-            let own: [Arc<Pod>; 1] = [Arc::new(serde_json::from_value(object("p", hash)).expect("pod"))];
+            let own: [Arc<PodView>; 1] = [Arc::new(serde_json::from_value(object("p", hash)).expect("pod"))];
             let mut others = vec![Arc::new(double.clone())];
             let is_merged = controller.merge_doubles(&key, &present, &mut others, &own, &server.lead).await;
             assert_eq!(is_merged.expect("written"), hash == "new");

@@ -18,20 +18,20 @@ use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
 
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
-use k8s_openapi::api::core::v1::Pod;
 use pintle_client::object::{controller_of, reference};
 use pintle_client::{Index, Key, LabelQuery, ObjectEvent, Recorder, SharedReflector};
+use pintle_rules::pod_view::PodView;
 
 use crate::runtime::ownership::{claim, settle_recording};
-use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, pods};
+use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError};
 
 /// The controller of deployments.
 pub struct Deployments {
     deployments: SharedReflector<Deployment>,
     sets: SharedReflector<ReplicaSet>,
     sets_by_owner: Index<ReplicaSet>,
-    pods: SharedReflector<Pod>,
-    pods_by_owner: Index<Pod>,
+    pods: SharedReflector<PodView>,
+    pods_by_owner: Index<PodView>,
     rollbacks: Arc<rollback::Requests>,
     recorder: Recorder,
     intake: OnceLock<Intake>,
@@ -55,7 +55,7 @@ impl Deployments {
     /// Uids of the sets with pods that have not ended.
     fn busy(&self, sets: &[Arc<ReplicaSet>]) -> HashSet<String> {
         let uids = sets.iter().filter_map(|set| set.metadata.uid.clone());
-        uids.filter(|uid| self.pods_by_owner.get(uid).iter().any(|pod| !pods::is_finished(pod))).collect()
+        uids.filter(|uid| self.pods_by_owner.get(uid).iter().any(|pod| !pod.is_finished())).collect()
     }
 }
 
@@ -108,7 +108,7 @@ impl Controller for Deployments {
         let (deployments, sets, sink) = (self.deployments.clone(), self.sets.clone(), intake.clone());
         self.pods.on_event(move |event| {
             let pod = event.object();
-            if !event.is_deleted() && !pods::is_finished(pod) {
+            if !event.is_deleted() && !pod.is_finished() {
                 return;
             }
             let Some(owner) = controller_of(&pod.metadata).filter(|owner| owner.kind == "ReplicaSet") else { return };
@@ -140,7 +140,7 @@ impl Controller for Deployments {
         let sets = settle_recording(&*deployment, claimed, &[], &self.recorder, lead).await?;
         if let Some(rollback) = rollback::plan(&deployment, &sets) {
             if may_roll_back {
-                self.roll_back(rollback, lead).await?;
+                self.roll_back(&deployment, rollback, lead).await?;
                 return Ok(Outcome::Done);
             }
             let message =

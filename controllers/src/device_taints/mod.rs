@@ -11,7 +11,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::resource::v1::{DeviceTaint, ResourceClaim, ResourceSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
@@ -20,10 +19,11 @@ use pintle_client::object::{reference, time_now};
 use pintle_client::reflector::Index;
 use pintle_client::{Key, Recorder, SharedReflector};
 use pintle_rules::device_taints::selects;
+use pintle_rules::pod_view::PodView;
 use pintle_rules::promoted::DeviceTaintRule;
 use serde_json::json;
 
-use crate::resource_claim::plan::claims_of;
+use crate::resource_claim::plan::claim_keys;
 use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, evict, is_not_found, pods};
 
 const IN_PROGRESS: &str = "EvictionInProgress";
@@ -32,7 +32,7 @@ pub(crate) struct Caches {
     claims: SharedReflector<ResourceClaim>,
     slices: SharedReflector<ResourceSlice>,
     rules: SharedReflector<DeviceTaintRule>,
-    pods: SharedReflector<Pod>,
+    pods: SharedReflector<PodView>,
     claims_by_pool: Index<ResourceClaim>,
     slices_by_pool: Index<ResourceSlice>,
 }
@@ -69,13 +69,13 @@ impl Caches {
     }
 
     /// The scheduled pods that use the claim, and are neither finished nor terminating.
-    fn users(&self, claim: &ResourceClaim) -> Vec<Arc<Pod>> {
+    fn users(&self, claim: &ResourceClaim) -> Vec<Arc<PodView>> {
         let namespace = claim.metadata.namespace.as_deref().unwrap_or_default();
         let consumers = claim.status.iter().flat_map(|status| status.reserved_for.iter().flatten());
         let found = consumers.filter_map(|consumer| {
             let pod = self.pods.get(&Key::new(namespace, &consumer.name))?;
             let is_scheduled = pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
-            (pod.metadata.uid.as_ref() == Some(&consumer.uid) && is_scheduled && pods::is_active(&pod)).then_some(pod)
+            (pod.metadata.uid.as_ref() == Some(&consumer.uid) && is_scheduled && pod.is_active()).then_some(pod)
         });
         found.collect()
     }
@@ -118,7 +118,7 @@ impl Controller for Evictions {
 
     fn watch(&self, intake: &Intake) {
         intake.every(&self.caches.claims);
-        intake.mapped(&self.caches.pods, claims_of);
+        intake.mapped(&self.caches.pods, claim_keys);
         let caches = Arc::clone(&self.caches);
         intake.mapped(&self.caches.slices, move |slice| {
             // A slice without taints matters too: its deletion can make a tainted slice the pool's newest.
@@ -174,7 +174,7 @@ impl Controller for RuleStatus {
         intake.mapped(&self.caches.claims, move |claim| caches.rules_of(claim));
         let caches = Arc::clone(&self.caches);
         intake.mapped(&self.caches.pods, move |pod| {
-            let claims = claims_of(pod).into_iter().filter_map(|key| caches.claims.get(&key));
+            let claims = claim_keys(pod).into_iter().filter_map(|key| caches.claims.get(&key));
             claims.flat_map(|claim| caches.rules_of(&claim)).collect::<Vec<_>>()
         });
     }

@@ -15,32 +15,31 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::Api;
-use kube::api::PostParams;
 use pintle_base::error::Chain;
 use pintle_client::object::{reference, time_now};
 use pintle_client::{Key, LabelQuery, ObjectEvent, Recorder, SharedReflector};
+use pintle_rules::pod_view::PodView;
 
 pub use stale::StaleTargets;
 
-use crate::endpoints::Members;
+use crate::endpoints::Membership;
 use crate::limits;
-use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, is_not_found};
+use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, is_not_found, update_status};
 use scale::Scales;
 
 pub struct Disruptions {
     budgets: SharedReflector<PodDisruptionBudget>,
-    pods: SharedReflector<Pod>,
-    members: Members,
+    pods: SharedReflector<PodView>,
+    members: Membership,
     scales: Scales,
     recorder: Recorder,
 }
 
 impl Disruptions {
-    pub fn new(context: &Context, members: Members) -> Self {
+    pub(crate) fn with(context: &Context, members: Membership) -> Self {
         Self {
             budgets: context.reflectors.of(),
             pods: context.reflectors.of(),
@@ -51,7 +50,7 @@ impl Disruptions {
     }
 
     /// The pods that `budget` protects.
-    fn protected(&self, budget: &PodDisruptionBudget) -> Result<Vec<Arc<Pod>>, ReconcileError> {
+    fn protected(&self, budget: &PodDisruptionBudget) -> Result<Vec<Arc<PodView>>, ReconcileError> {
         let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
         let query = LabelQuery::compile(selector).map_err(|error| ReconcileError::Invalid(error.to_string()))?;
         let namespace = budget.metadata.namespace.as_deref().unwrap_or_default();
@@ -69,7 +68,7 @@ impl Disruptions {
     async fn demand(
         &self,
         budget: &PodDisruptionBudget,
-        pods: &[Arc<Pod>],
+        pods: &[Arc<PodView>],
         lead: &Lead,
     ) -> Result<plan::Demand, ReconcileError> {
         let spec = budget.spec.clone().unwrap_or_default();
@@ -86,7 +85,7 @@ impl Disruptions {
         rule.demand(expected).map_err(ReconcileError::Invalid)
     }
 
-    async fn count(&self, budget: &PodDisruptionBudget, lead: &Lead) -> Result<plan::Count, ReconcileError> {
+    async fn count(&self, budget: &PodDisruptionBudget, lead: &Lead) -> Result<plan::Recount, ReconcileError> {
         let pods = self.protected(budget)?;
         if pods.is_empty() {
             self.recorder.normal(reference(budget), "NoPods", "No matching pods found");
@@ -95,7 +94,7 @@ impl Disruptions {
             let message = format!("Failed to calculate the number of expected pods: {}", Chain(error));
             self.recorder.warning(reference(budget), "CalculateExpectedPodCountFailed", message);
         })?;
-        let count = plan::count(budget, &pods, demand, time_now().0);
+        let count = plan::recount(budget, &pods, demand, time_now().0);
         for pod in &count.stayed {
             let key = Key::of(&budget.metadata);
             let message = format!("Pod was expected by PDB {key} to be deleted but it wasn't");
@@ -134,7 +133,7 @@ fn unmanaged(selector: Option<&LabelSelector>) -> String {
 }
 
 /// The keys of the budgets that protect `pod`.
-fn budgets_of(budgets: &SharedReflector<PodDisruptionBudget>, pod: &Pod) -> Vec<Key> {
+fn budgets_of(budgets: &SharedReflector<PodDisruptionBudget>, pod: &PodView) -> Vec<Key> {
     let protects = |budget: &Arc<PodDisruptionBudget>| {
         let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
         LabelQuery::compile(selector).is_ok_and(|query| query.matches(pod.metadata.labels.as_ref()))
@@ -200,7 +199,7 @@ async fn write(
     let key = Key::of(&budget.metadata);
     let changed = PodDisruptionBudget { status: Some(status), ..budget.clone() };
     let stored: Api<PodDisruptionBudget> = Api::namespaced(lead.client.clone(), &key.namespace);
-    match stored.replace_status(&key.name, &PostParams::default(), &changed).await {
+    match update_status(&stored, budget, &changed).await {
         Err(error) if !is_not_found(&error) => Err(api("write the status of a disruption budget")(error)),
         _ => Ok(()),
     }

@@ -7,14 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec, PodDisruptionBudgetStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use pintle_rules::pod_view::PodView;
 
 use super::Disrupted;
+pub use crate::compat::pods::disruption::*;
 use crate::limits;
-use crate::runtime::pods::{is_ready, since};
+use crate::runtime::pods::since;
 
 const ALLOWED: &str = "DisruptionAllowed";
 const SUFFICIENT: &str = "SufficientPods";
@@ -76,21 +77,21 @@ fn share(value: &IntOrString, whole: i32) -> Result<i32, String> {
 
 /// The result of counting a PDB's pods.
 #[derive(Debug)]
-pub struct Count {
+pub(crate) struct Recount {
     /// The new status, or `None` if it is unchanged.
     pub status: Option<PodDisruptionBudgetStatus>,
     /// Pods that were to be evicted and are still there.
-    pub stayed: Vec<Arc<Pod>>,
+    pub stayed: Vec<Arc<PodView>>,
     /// The delay until the next granted eviction times out.
     pub again: Option<Duration>,
 }
 
-pub fn count(budget: &PodDisruptionBudget, pods: &[Arc<Pod>], demand: Demand, now: Timestamp) -> Count {
+pub(crate) fn recount(budget: &PodDisruptionBudget, pods: &[Arc<PodView>], demand: Demand, now: Timestamp) -> Recount {
     let before = budget.status.clone().unwrap_or_default();
     let going = Going::of(&before, pods, now);
-    let counts = |pod: &&Arc<Pod>| {
+    let counts = |pod: &&Arc<PodView>| {
         let name = pod.metadata.name.as_deref().unwrap_or_default();
-        pod.metadata.deletion_timestamp.is_none() && !going.disrupted.contains_key(name) && is_ready(pod)
+        pod.metadata.deletion_timestamp.is_none() && !going.disrupted.contains_key(name) && pod.is_ready()
     };
     let healthy = i32::try_from(pods.iter().filter(counts).count()).unwrap_or(i32::MAX);
     // While no pods are expected, allow no disruption: the first pods stay protected until they are counted.
@@ -114,18 +115,18 @@ pub fn count(budget: &PodDisruptionBudget, pods: &[Arc<Pod>], demand: Demand, no
         disrupted_pods: before.disrupted_pods.clone().filter(|pods| !pods.is_empty()),
         ..before
     };
-    Count { status: (stored != status).then_some(status), stayed: going.stayed, again: going.again }
+    Recount { status: (stored != status).then_some(status), stayed: going.stayed, again: going.again }
 }
 
 /// Pods whose eviction was granted and that are not seen to go yet.
 struct Going {
     disrupted: Disrupted,
-    stayed: Vec<Arc<Pod>>,
+    stayed: Vec<Arc<PodView>>,
     again: Option<Duration>,
 }
 
 impl Going {
-    fn of(status: &PodDisruptionBudgetStatus, pods: &[Arc<Pod>], now: Timestamp) -> Self {
+    fn of(status: &PodDisruptionBudgetStatus, pods: &[Arc<PodView>], now: Timestamp) -> Self {
         let mut going = Self { disrupted: Disrupted::new(), stayed: Vec::new(), again: None };
         let Some(noted) = &status.disrupted_pods else { return going };
         for pod in pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()) {
@@ -191,7 +192,7 @@ mod tests {
     }
 
     /// Pods as words: a name, with `-` if it is not ready and `!` if it is being deleted.
-    fn pods(text: &str) -> Vec<Arc<Pod>> {
+    fn pods(text: &str) -> Vec<Arc<PodView>> {
         let pod = |word: &str| {
             let name = word.trim_end_matches(['-', '!']);
             let ready = if word.contains('-') { "False" } else { "True" };
@@ -232,9 +233,9 @@ mod tests {
 
     /// `healthy/desired/expected allowed`
     #[track_caller]
-    fn check(status: &Value, words: &str, demand: (i32, i32), now: &str, want: &str) -> Count {
+    fn check(status: &Value, words: &str, demand: (i32, i32), now: &str, want: &str) -> Recount {
         let (expected, healthy) = demand;
-        let found = count(&budget(json!({}), status.clone()), &pods(words), Demand { expected, healthy }, at(now));
+        let found = recount(&budget(json!({}), status.clone()), &pods(words), Demand { expected, healthy }, at(now));
         let shown = found.status.as_ref().map(|status| {
             let noted: Vec<&str> = status.disrupted_pods.iter().flatten().map(|(name, _)| name.as_str()).collect();
             let [healthy, desired, expected, allowed] =

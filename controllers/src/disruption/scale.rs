@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
-use k8s_openapi::api::core::v1::{Pod, ReplicationController};
+use k8s_openapi::api::core::v1::ReplicationController;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kube::Api;
 use kube::api::{DynamicObject, GroupVersionKind};
@@ -14,6 +14,7 @@ use pintle_base::clock;
 use pintle_client::object::controller_of;
 use pintle_client::reflector::Reflected;
 use pintle_client::{Key, SharedReflector};
+use pintle_rules::pod_view::PodView;
 
 use crate::limits;
 use crate::runtime::{Context, Lead, ReconcileError, api, is_not_found, path_segment};
@@ -48,7 +49,7 @@ impl Scales {
     }
 
     /// The sum over the controllers of `pods`, each counted once.
-    pub async fn of_all(&self, pods: &[Arc<Pod>], lead: &Lead) -> Result<Found, ReconcileError> {
+    pub async fn of_all(&self, pods: &[Arc<PodView>], lead: &Lead) -> Result<Found, ReconcileError> {
         let (mut scales, mut seen) = (BTreeMap::new(), BTreeSet::new());
         let mut unmanaged = false;
         for pod in pods {

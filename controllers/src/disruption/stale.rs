@@ -4,18 +4,18 @@
 
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use pintle_client::object::time_now;
 use pintle_client::{Key, SharedReflector};
+use pintle_rules::pod_view::PodView;
 use serde_json::json;
 
 use crate::limits;
 use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, is_not_found, pods};
 
 pub struct StaleTargets {
-    pods: SharedReflector<Pod>,
+    pods: SharedReflector<PodView>,
 }
 
 impl StaleTargets {
@@ -25,11 +25,11 @@ impl StaleTargets {
 }
 
 /// How long until the pod's condition is stale; `None` if it has none that can be.
-pub(super) fn stale_in(pod: &Pod) -> Option<Duration> {
-    if !pods::is_active(pod) {
+pub(super) fn stale_in(pod: &PodView) -> Option<Duration> {
+    if !pod.is_active() {
         return None;
     }
-    let disruption = pods::condition(pod, "DisruptionTarget").filter(|condition| condition.status == "True")?;
+    let disruption = pod.condition("DisruptionTarget").filter(|condition| condition.status == "True")?;
     // The agent terminates such pods on its own schedule.
     if disruption.reason.as_deref() == Some("TerminationByKubelet") {
         return None;
@@ -68,7 +68,7 @@ impl Controller for StaleTargets {
         // The resourceVersion makes the patch fail if somebody sets the condition again.
         let patch = json!({"metadata": {"uid": pod.metadata.uid, "resourceVersion": pod.metadata.resource_version},
             "status": {"conditions": [condition]}});
-        let stored: Api<Pod> = Api::namespaced(lead.client.clone(), &key.namespace);
+        let stored: Api<PodView> = Api::namespaced(lead.client.clone(), &key.namespace);
         match stored.patch_status(&key.name, &PatchParams::default(), &Patch::Strategic(patch)).await {
             Err(error) if !is_not_found(&error) => Err(api("reset a stale DisruptionTarget condition")(error)),
             _ => Ok(Outcome::Done),

@@ -12,7 +12,7 @@ struct World {
     lead: Lead,
     /// Bodies of the status writes.
     written: Arc<Mutex<Vec<Value>>>,
-    pods: SharedReflector<Pod>,
+    pods: SharedReflector<PodView>,
 }
 
 fn world() -> World {
@@ -30,7 +30,7 @@ fn world() -> World {
                 ("GET", "/apis/example.com/v1/namespaces/ns/widgets/w/scale") => {
                     json!({"metadata": {"uid": "w"}, "spec": {"replicas": 4}})
                 }
-                ("PUT", "/apis/policy/v1/namespaces/ns/poddisruptionbudgets/b/status") => {
+                ("PATCH", "/apis/policy/v1/namespaces/ns/poddisruptionbudgets/b/status") => {
                     let body = request.into_body().collect_bytes().await?;
                     let body: Value = serde_json::from_slice(&body)?;
                     log.lock().push(body.clone());
@@ -49,7 +49,7 @@ fn world() -> World {
     let controller = Disruptions {
         budgets: SharedReflector::detached(),
         pods: pods.clone(),
-        members: Members::over(pods.clone(), &services),
+        members: Membership::over(pods.clone(), &services),
         scales: Scales::new(&context),
         recorder: Recorder::discarding(),
     };

@@ -6,8 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::core::v1::Service;
 use pintle_client::{Index, Key, ObjectEvent, SharedReflector};
+use pintle_rules::pod_view::PodView;
 use pintle_rules::withdrawal::Withdrawal;
 
 use super::select;
@@ -16,37 +17,37 @@ use crate::runtime::{Context, Intake};
 
 /// The indexes between pods and Services. Cheap to clone; clones share the indexes.
 #[derive(Clone)]
-pub struct Members {
-    pods: SharedReflector<Pod>,
-    by_label: Index<Pod>,
+pub(crate) struct Membership {
+    pods: SharedReflector<PodView>,
+    by_label: Index<PodView>,
     services: Index<Service>,
 }
 
-impl Members {
+impl Membership {
     pub fn new(context: &Context) -> Self {
         Self::over(context.reflectors.of(), &context.reflectors.of())
     }
 
-    pub fn over(pods: SharedReflector<Pod>, services: &SharedReflector<Service>) -> Self {
-        let by_label = Index::new(&pods, |pod: &Pod| labels(pod));
+    pub fn over(pods: SharedReflector<PodView>, services: &SharedReflector<Service>) -> Self {
+        let by_label = Index::new(&pods, |pod: &PodView| labels(pod));
         Self { pods, by_label, services: Index::new(services, anchor) }
     }
 
     /// The keys of the Services that select `pod`.
-    pub fn services_of(&self, pod: &Pod) -> Vec<Key> {
+    pub fn services_of(&self, pod: &PodView) -> Vec<Key> {
         let near = labels(pod).into_iter().flat_map(|label| self.services.get(&label));
-        near.filter(|service| select::selects(service, pod)).map(|service| Key::of(&service.metadata)).collect()
+        near.filter(|service| select::is_selected_by(service, pod)).map(|service| Key::of(&service.metadata)).collect()
     }
 
     /// The pods that `service` selects, in order.
-    pub fn pods_of(&self, service: &Service) -> Vec<Arc<Pod>> {
+    pub fn pods_of(&self, service: &Service) -> Vec<Arc<PodView>> {
         let mut pods = anchor(service).map(|label| self.by_label.get(&label)).unwrap_or_default();
-        pods.retain(|pod| select::selects(service, pod));
+        pods.retain(|pod| select::is_selected_by(service, pod));
         pods
     }
 
     /// The pods of `namespace` that carry the label `key` with `value`, in order.
-    pub fn pods_with(&self, namespace: &str, key: &str, value: &str) -> Vec<Arc<Pod>> {
+    pub fn pods_with(&self, namespace: &str, key: &str, value: &str) -> Vec<Arc<PodView>> {
         self.by_label.get(&label(namespace, key, value))
     }
 
@@ -81,11 +82,12 @@ fn pause(size: usize) -> Duration {
 }
 
 /// True if the change of a pod may change what is behind a Service.
-fn concerns(old: &Pod, new: &Pod) -> bool {
-    let spec = |pod: &Pod| pod.spec.as_ref().map(|s| (s.node_name.clone(), s.hostname.clone(), s.subdomain.clone()));
-    let status = |pod: &Pod| pod.status.as_ref().map(|s| (s.pod_ip.clone(), s.pod_ips.clone()));
-    let state = |pod: &Pod| (crate::runtime::pods::is_finished(pod), select::is_ready(pod), Withdrawal::of(pod));
-    let meta = |pod: &Pod| (pod.metadata.labels.clone(), pod.metadata.deletion_timestamp.is_some());
+fn concerns(old: &PodView, new: &PodView) -> bool {
+    let spec =
+        |pod: &PodView| pod.spec.as_ref().map(|s| (s.node_name.clone(), s.hostname.clone(), s.subdomain.clone()));
+    let status = |pod: &PodView| pod.status.as_ref().map(|s| (s.pod_ip.clone(), s.pod_ips.clone()));
+    let state = |pod: &PodView| (pod.is_finished(), pod.is_ready(), Withdrawal::of(pod));
+    let meta = |pod: &PodView| (pod.metadata.labels.clone(), pod.metadata.deletion_timestamp.is_some());
     (state(old), meta(old)) != (state(new), meta(new)) || spec(old) != spec(new) || status(old) != status(new)
 }
 
@@ -95,7 +97,7 @@ fn label(namespace: &str, key: &str, value: &str) -> String {
     format!("{namespace}/{key}={value}")
 }
 
-fn labels(pod: &Pod) -> Vec<String> {
+fn labels(pod: &PodView) -> Vec<String> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     pod.metadata.labels.iter().flatten().map(|(key, value)| label(namespace, key, value)).collect()
 }
@@ -119,7 +121,7 @@ mod tests {
         service
     }
 
-    fn pod_with(name: &str, labels: serde_json::Value) -> Pod {
+    fn pod_with(name: &str, labels: serde_json::Value) -> PodView {
         let mut pod = pod(name, "10.0.0.1", true);
         pod.metadata.labels = serde_json::from_value(labels).expect("labels");
         pod
@@ -128,7 +130,7 @@ mod tests {
     #[test]
     fn pods_and_services_match_on_all_selector_labels() {
         let (pods, services) = (SharedReflector::detached(), SharedReflector::detached());
-        let members = Members::over(pods.clone(), &services);
+        let members = Membership::over(pods.clone(), &services);
         let (one, both) = (json!({"app": "web"}), json!({"app": "web", "tier": "front"}));
         for (name, selector) in [("wide", one.clone()), ("narrow", both.clone()), ("none", json!({}))] {
             services.apply(service_with(name, selector));

@@ -16,7 +16,9 @@ use parking_lot::Mutex;
 use pintle_client::object::reference;
 use pintle_client::{Key, Recorder, SharedReflector};
 
-pub use members::Members;
+pub(crate) use members::Membership;
+
+pub use crate::compat::pods::endpoints::Members;
 pub(crate) use trigger_time::TriggerTimes;
 
 use crate::runtime::{
@@ -26,7 +28,7 @@ use crate::runtime::{
 
 pub struct EndpointsOf {
     services: SharedReflector<Service>,
-    members: Members,
+    members: Membership,
     endpoints: SharedReflector<Endpoints>,
     /// The cached Endpoints whose Service this server saw being deleted. Followers track them too, for a leader change.
     abandoned: Arc<Mutex<HashSet<Key>>>,
@@ -35,7 +37,7 @@ pub struct EndpointsOf {
 }
 
 impl EndpointsOf {
-    pub fn new(context: &Context, members: Members) -> Self {
+    pub(crate) fn with(context: &Context, members: Membership) -> Self {
         Self {
             services: context.reflectors.of(),
             members,
@@ -120,7 +122,7 @@ impl Controller for EndpointsOf {
             return Ok(Outcome::Done);
         }
         let pods = self.members.pods_of(&service);
-        let backends = select::backends(&service, pods.iter().map(Arc::as_ref));
+        let backends = select::backends_of(&service, pods.iter().map(Arc::as_ref));
         let trigger_time = self.trigger_times.observe(&service, &pods, old.is_none());
         let Some(mut wanted) = plan::plan(&service, &backends, old.as_deref()) else { return Ok(Outcome::Done) };
         trigger_time.annotate(&mut wanted.metadata);
@@ -161,7 +163,7 @@ mod tests {
     #[tokio::test]
     async fn endpoints_are_deleted_only_if_the_api_lacks_the_service() {
         let context = fake_api::context();
-        let controller = EndpointsOf::new(&context, Members::new(&context));
+        let controller = EndpointsOf::with(&context, Membership::new(&context));
         let endpoints = json!({"metadata": {"namespace": "ns", "name": "web", "labels": {MANAGED_BY: MANAGER}}});
         controller.endpoints.apply(serde_json::from_value(endpoints).expect("Endpoints"));
 
@@ -175,7 +177,7 @@ mod tests {
     #[tokio::test]
     async fn user_created_endpoints_are_deleted_with_their_service() {
         let context = fake_api::context();
-        let controller = EndpointsOf::new(&context, Members::new(&context));
+        let controller = EndpointsOf::with(&context, Membership::new(&context));
         controller.watch(&Intake::default());
         let api = FakeApi::new(|_, _| not_found("web"));
         let deletions = async || {

@@ -139,7 +139,7 @@ fn port(port: Port) -> EndpointPort {
 
 #[cfg(test)]
 mod tests {
-    use super::super::select::backends;
+    use super::super::select::backends_of;
     use super::super::select::testing::{pod, service};
     use super::*;
     use serde_json::json;
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn ready_and_not_ready_addresses_are_separated_idempotently() {
         let service = service(json!([{"name": "http", "port": 80, "targetPort": "http"}]));
-        let found = backends(&service, &[pod("a", "10.0.0.1", true), pod("b", "10.0.0.2", false)]);
+        let found = backends_of(&service, &[pod("a", "10.0.0.1", true), pod("b", "10.0.0.2", false)]);
         let made = plan(&service, &found, None).expect("must be made");
         let subsets = made.subsets.clone().expect("subsets");
         assert_eq!(subsets.len(), 1);
@@ -166,7 +166,7 @@ mod tests {
     #[test]
     fn pod_without_named_target_port_is_omitted() {
         let service = service(json!([{"port": 80, "targetPort": "metrics"}]));
-        let found = backends(&service, &[pod("a", "10.0.0.1", true)]);
+        let found = backends_of(&service, &[pod("a", "10.0.0.1", true)]);
         assert_eq!((found.len(), plan(&service, &found, None).expect("made").subsets), (1, None));
     }
 
@@ -186,7 +186,7 @@ mod tests {
         let service = service(json!([{"port": 80}]));
         let pods: Vec<_> =
             (0..1100).map(|i| pod(&format!("p{i}"), &format!("10.1.{}.{}", i / 250, i % 250 + 1), true)).collect();
-        let made = plan(&service, &backends(&service, &pods), None).expect("made");
+        let made = plan(&service, &backends_of(&service, &pods), None).expect("made");
         assert_eq!(made.subsets.expect("subsets")[0].addresses.as_ref().map(Vec::len), Some(1000));
         assert_eq!(made.metadata.annotations.expect("marked")[OVER_CAPACITY], "truncated");
     }
@@ -195,7 +195,7 @@ mod tests {
     fn unready_and_terminating_pods_do_not_displace_ready_ones() {
         let service = service(json!([{"port": 80}]));
         let pods: Vec<_> = (0..1100).map(|i| pod("p", &format!("10.1.{}.{}", i / 250, i % 250), i >= 500)).collect();
-        let mut found = backends(&service, &pods);
+        let mut found = backends_of(&service, &pods);
         let subset = plan(&service, &found, None).and_then(|made| made.subsets?.pop()).expect("a subset");
         assert_eq!(subset.addresses.as_ref().map(Vec::len), Some(600));
         assert_eq!(subset.not_ready_addresses.as_ref().map(Vec::len), Some(400));
@@ -207,7 +207,7 @@ mod tests {
     #[test]
     fn each_port_is_in_one_subset() {
         let service = service(json!([{"name": "a", "port": 80}, {"name": "b", "port": 81}]));
-        let mut found = backends(&service, &[pod("a", "10.0.0.1", true), pod("b", "10.0.0.2", true)]);
+        let mut found = backends_of(&service, &[pod("a", "10.0.0.1", true), pod("b", "10.0.0.2", true)]);
         found[1].ports.pop();
         let groups = group(&service, &[&found[0], &found[1]]);
         let sizes: Vec<_> = groups.iter().map(|group| (group.ports.len(), group.ready.len())).collect();
@@ -220,7 +220,7 @@ mod tests {
         let most = limits::ENDPOINTS_ADDRESSES;
         for size in most - 1..=most + 1 {
             let pods: Vec<_> = (0..size).map(|i| pod("p", &format!("10.1.{}.{}", i / 250, i % 250), true)).collect();
-            let made = plan(&service, &backends(&service, &pods), None).expect("made");
+            let made = plan(&service, &backends_of(&service, &pods), None).expect("made");
             assert_eq!(made.subsets.expect("subsets")[0].addresses.as_ref().map(Vec::len), Some(size.min(most)));
             assert_eq!(made.metadata.annotations.unwrap_or_default().contains_key(OVER_CAPACITY), size > most);
         }

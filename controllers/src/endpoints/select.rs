@@ -4,10 +4,13 @@
 
 use std::net::IpAddr;
 
-use k8s_openapi::api::core::v1::{ObjectReference, Pod, Service, ServicePort};
+use k8s_openapi::api::core::v1::{ObjectReference, Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use pintle_api::family::Family;
 use pintle_client::addresses::families;
+use pintle_rules::pod_view::PodView;
+
+pub use crate::compat::pods::select::*;
 
 /// The label on the Endpoints and EndpointSlices of a headless Service.
 pub const HEADLESS: &str = "service.kubernetes.io/headless";
@@ -36,7 +39,7 @@ pub struct Port {
 
 /// The pods of `pods` behind `service`, which must be of its namespace and match its selector: each once for each
 /// family of the Service.
-pub fn backends<'a>(service: &Service, pods: impl IntoIterator<Item = &'a Pod>) -> Vec<Backend> {
+pub(crate) fn backends_of<'a>(service: &Service, pods: impl IntoIterator<Item = &'a PodView>) -> Vec<Backend> {
     let families = families(service);
     let each = |pod| families.iter().filter_map(move |family| backend(service, pod, *family));
     let mut list: Vec<Backend> = pods.into_iter().flat_map(each).collect();
@@ -45,7 +48,7 @@ pub fn backends<'a>(service: &Service, pods: impl IntoIterator<Item = &'a Pod>) 
 }
 
 /// True if the selector of `service` is not empty and `pod` carries all of its labels.
-pub fn selects(service: &Service, pod: &Pod) -> bool {
+pub(crate) fn is_selected_by(service: &Service, pod: &PodView) -> bool {
     let Some(selector) = service.spec.as_ref().and_then(|spec| spec.selector.as_ref()) else { return false };
     let labels = pod.metadata.labels.as_ref();
     !selector.is_empty()
@@ -58,7 +61,7 @@ pub fn is_headless(service: &Service) -> bool {
     matches!(address, None | Some("" | "None"))
 }
 
-fn backend(service: &Service, pod: &Pod, family: Family) -> Option<Backend> {
+fn backend(service: &Service, pod: &PodView, family: Family) -> Option<Backend> {
     let (spec, status) = (pod.spec.as_ref()?, pod.status.as_ref()?);
     let mut all = status.pod_ip.iter().chain(status.pod_ips.iter().flatten().map(|one| &one.ip));
     let address: IpAddr = all.find(|ip| Family::of_text(ip) == family)?.parse().ok()?;
@@ -66,7 +69,7 @@ fn backend(service: &Service, pod: &Pod, family: Family) -> Option<Backend> {
         return None;
     }
     let terminating = pod.metadata.deletion_timestamp.is_some();
-    let serving = is_ready(pod);
+    let serving = pod.is_ready();
     let service_spec = service.spec.as_ref()?;
     let publish = service_spec.publish_not_ready_addresses == Some(true);
     let ports = service_spec.ports.iter().flatten().filter_map(|port| resolve(port, pod)).collect();
@@ -89,19 +92,13 @@ fn backend(service: &Service, pod: &Pod, family: Family) -> Option<Backend> {
     })
 }
 
-/// The pod's Ready condition.
-pub fn is_ready(pod: &Pod) -> bool {
-    let conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.into_iter().any(|condition| condition.type_ == "Ready" && condition.status == "True")
-}
-
-fn resolve(port: &ServicePort, pod: &Pod) -> Option<Port> {
+fn resolve(port: &ServicePort, pod: &PodView) -> Option<Port> {
     let protocol = port.protocol.clone().unwrap_or_else(|| "TCP".to_owned());
     let number = match &port.target_port {
         None => port.port,
         Some(IntOrString::Int(0)) => port.port,
         Some(IntOrString::Int(number)) => *number,
-        Some(IntOrString::String(name)) => named(pod, name, &protocol)?,
+        Some(IntOrString::String(name)) => pod.named_port(name, &protocol)?,
     };
     Some(Port {
         name: port.name.clone().unwrap_or_default(),
@@ -111,22 +108,10 @@ fn resolve(port: &ServicePort, pod: &Pod) -> Option<Port> {
     })
 }
 
-/// The container port called `name`: of app containers and restartable init containers.
-pub fn named(pod: &Pod, name: &str, protocol: &str) -> Option<i32> {
-    let spec = pod.spec.as_ref()?;
-    let sidecars =
-        spec.init_containers.iter().flatten().filter(|container| container.restart_policy.as_deref() == Some("Always"));
-    spec.containers
-        .iter()
-        .chain(sidecars)
-        .flat_map(|container| container.ports.iter().flatten())
-        .find(|port| port.name.as_deref() == Some(name) && port.protocol.as_deref().unwrap_or("TCP") == protocol)
-        .map(|port| port.container_port)
-}
-
 #[cfg(test)]
 pub mod testing {
-    use k8s_openapi::api::core::v1::{Pod, Service};
+    use k8s_openapi::api::core::v1::Service;
+    use pintle_rules::pod_view::PodView;
     use serde_json::json;
 
     pub fn service(ports: serde_json::Value) -> Service {
@@ -136,7 +121,7 @@ pub mod testing {
         .expect("service")
     }
 
-    pub fn pod(name: &str, ip: &str, ready: bool) -> Pod {
+    pub fn pod(name: &str, ip: &str, ready: bool) -> PodView {
         serde_json::from_value(json!({"apiVersion": "v1", "kind": "Pod",
             "metadata": {"name": name, "namespace": "default", "uid": name, "labels": {"app": "web"}},
             "spec": {"nodeName": "w1", "containers": [
@@ -154,13 +139,13 @@ mod tests {
     use serde_json::json;
 
     #[track_caller]
-    fn check(service: &Service, pods: &[Pod], want: &str) {
+    fn check(service: &Service, pods: &[PodView], want: &str) {
         let show = |backend: &Backend| {
             let ports: Vec<String> = backend.ports.iter().map(|port| port.port.to_string()).collect();
             let state = if backend.ready { "ready" } else { "not-ready" };
             format!("{}:{} {state}", backend.address, ports.join(","))
         };
-        assert_eq!(backends(service, pods).iter().map(show).collect::<Vec<_>>().join("; "), want);
+        assert_eq!(backends_of(service, pods).iter().map(show).collect::<Vec<_>>().join("; "), want);
     }
 
     #[test]
@@ -185,7 +170,7 @@ mod tests {
         let service = service(json!([{"port": 80}]));
         let mut leaving = pod("a", "10.0.0.1", true);
         leaving.metadata.deletion_timestamp = serde_json::from_value(json!("2026-01-01T00:00:00Z")).expect("time");
-        let backend = backends(&service, [&leaving]).remove(0);
+        let backend = backends_of(&service, [&leaving]).remove(0);
         assert!((!backend.ready, backend.serving, backend.terminating) == (true, true, true));
     }
 
@@ -200,8 +185,8 @@ mod tests {
     #[test]
     fn empty_selector_selects_nothing() {
         let mut service = service(json!([]));
-        assert!(selects(&service, &pod("a", "10.0.0.1", true)));
+        assert!(is_selected_by(&service, &pod("a", "10.0.0.1", true)));
         service.spec.as_mut().expect("spec").selector = Some([].into());
-        assert!(!selects(&service, &pod("a", "10.0.0.1", true)));
+        assert!(!is_selected_by(&service, &pod("a", "10.0.0.1", true)));
     }
 }

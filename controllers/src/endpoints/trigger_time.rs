@@ -4,11 +4,12 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
 use parking_lot::Mutex;
 use pintle_client::Key;
+use pintle_rules::pod_view::PodView;
 
 const ANNOTATION: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 
@@ -23,7 +24,7 @@ pub(crate) struct TriggerTime(Option<Timestamp>);
 impl TriggerTimes {
     /// Returns the earliest change of readiness since the last call. The first call returns the Service's creation time
     /// only if it `is_unpublished`, so that a new leader does not report a Service's age as latency.
-    pub fn observe(&self, service: &Service, pods: &[Arc<Pod>], is_unpublished: bool) -> TriggerTime {
+    pub fn observe(&self, service: &Service, pods: &[Arc<PodView>], is_unpublished: bool) -> TriggerTime {
         let key = Key::of(&service.metadata);
         let current: HashMap<String, Timestamp> =
             pods.iter().filter_map(|pod| Some((pod.name_any(), readiness_changed(pod)?))).collect();
@@ -63,7 +64,7 @@ impl TriggerTime {
     }
 }
 
-fn readiness_changed(pod: &Pod) -> Option<Timestamp> {
+fn readiness_changed(pod: &PodView) -> Option<Timestamp> {
     let ready = pod.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == "Ready")?;
     ready.last_transition_time.as_ref().map(|time| time.0)
 }
@@ -77,7 +78,7 @@ mod tests {
     #[test]
     fn annotation_has_the_earliest_unreported_change() {
         let at = |second: u8| format!("2001-01-01T00:00:0{second}Z");
-        let pod = |name: &str, second: u8| -> Arc<Pod> {
+        let pod = |name: &str, second: u8| -> Arc<PodView> {
             let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": at(second)});
             let pod = json!({"metadata": {"name": name}, "status": {"conditions": [ready]}});
             Arc::new(from_value(pod).expect("a pod"))
@@ -85,7 +86,7 @@ mod tests {
         let service: Service = from_value(json!({"metadata": {"creationTimestamp": at(0)}})).expect("a Service");
         let times = TriggerTimes::default();
         let mut metadata = ObjectMeta::default();
-        let mut annotation = |pods: &[Arc<Pod>], is_unpublished: bool| {
+        let mut annotation = |pods: &[Arc<PodView>], is_unpublished: bool| {
             times.observe(&service, pods, is_unpublished).annotate(&mut metadata);
             metadata.annotations.as_ref().map(|annotations| annotations[ANNOTATION].clone())
         };

@@ -6,15 +6,16 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{EndpointHints, ForNode};
+use pintle_rules::pod_view::PodView;
 use pintle_rules::withdrawal::Withdrawal;
 
 use super::plan::Groups;
 use crate::endpoints::select::{Backend, is_headless};
 
 /// Changes the conditions of the `backends` whose pods are withdrawn. The eviction of a pod ends that.
-pub(super) fn keep_withdrawn(service: &Service, pods: &[Arc<Pod>], backends: &mut [Backend]) {
+pub(super) fn keep_withdrawn(service: &Service, pods: &[Arc<PodView>], backends: &mut [Backend]) {
     let withdrawn: HashMap<&str, Withdrawal> =
         pods.iter().filter_map(|pod| Some((pod.metadata.name.as_deref()?, Withdrawal::of(pod)?))).collect();
     let is_served = backends.iter().any(|backend| backend.serving);
@@ -47,7 +48,7 @@ pub(super) fn keep_withdrawn(service: &Service, pods: &[Arc<Pod>], backends: &mu
 /// node, whose proxy then uses them. Call it after all other hints are set, which only ready endpoints get.
 ///
 /// They cannot be published as serving, because the UDP flows of other nodes would then stay with a dead node.
-pub(super) fn hint_own_node(service: &Service, pods: &[Arc<Pod>], groups: &mut Groups) {
+pub(super) fn hint_own_node(service: &Service, pods: &[Arc<PodView>], groups: &mut Groups) {
     if !is_local(service) {
         return;
     }
@@ -85,18 +86,18 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::endpoints::select::backends;
+    use crate::endpoints::select::backends_of;
     use crate::endpoints::select::testing::{pod, service};
 
-    fn unready(name: &str, ip: &str, reason: &str) -> Pod {
-        let mut pod = json!(pod(name, ip, false));
+    fn unready(name: &str, ip: &str, reason: &str) -> PodView {
+        let mut pod = json!(pod(name, ip, false).to_partial_pod());
         pod["status"]["conditions"][0]["reason"] = json!(reason);
         serde_json::from_value(pod).expect("pod")
     }
 
-    fn states(service: &Service, pods: Vec<Pod>) -> Vec<&'static str> {
-        let mut backends = backends(service, &pods);
-        let pods: Vec<Arc<Pod>> = pods.into_iter().map(Arc::new).collect();
+    fn states(service: &Service, pods: Vec<PodView>) -> Vec<&'static str> {
+        let mut backends = backends_of(service, &pods);
+        let pods: Vec<Arc<PodView>> = pods.into_iter().map(Arc::new).collect();
         keep_withdrawn(service, &pods, &mut backends);
 
         let state = |backend: &Backend| match backend {
@@ -149,7 +150,7 @@ mod tests {
             let mut pod = unready("a", "10.0.0.1", reason);
             pod.spec.get_or_insert_default().node_name = Some("w1".to_owned());
 
-            let mut groups = super::super::plan::groups(&backends(&service, [&pod]));
+            let mut groups = super::super::plan::groups(&backends_of(&service, [&pod]));
             hint_own_node(&service, &[Arc::new(pod)], &mut groups);
             let endpoint = groups.values().flatten().next().expect("an endpoint");
             assert_eq!(json!(endpoint.hints), expected, "{policy} {reason}");

@@ -10,21 +10,22 @@ mod topology;
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Node, Pod, Service};
+use k8s_openapi::api::core::v1::{Node, Service};
 use pintle_client::object::reference;
 use pintle_client::{Index, Key, ObjectEvent, Recorder, SharedReflector};
+use pintle_rules::pod_view::PodView;
 
 pub use slices::{Slices, UNCERTAIN};
 
-use crate::endpoints::{Members, TriggerTimes, select};
+use crate::endpoints::{Membership, TriggerTimes, select};
 use crate::limits;
 use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, message};
 
 pub struct EndpointSlices {
     services: SharedReflector<Service>,
     nodes: SharedReflector<Node>,
-    members: Members,
-    pods_by_node: Index<Pod>,
+    members: Membership,
+    pods_by_node: Index<PodView>,
     /// The Services with topology aware routing, all under the empty string.
     topology_aware: Index<Service>,
     slices: Slices,
@@ -33,7 +34,7 @@ pub struct EndpointSlices {
 }
 
 impl EndpointSlices {
-    pub fn new(context: &Context, members: Members) -> Self {
+    pub(crate) fn with(context: &Context, members: Membership) -> Self {
         let reflectors = &context.reflectors;
         let (services, nodes) = (reflectors.of::<Service>(), reflectors.of());
         let topology_aware = Index::new(&services, |service: &Service| topology::is_enabled(service).then(String::new));
@@ -42,7 +43,7 @@ impl EndpointSlices {
             nodes,
             members,
             topology_aware,
-            pods_by_node: Index::new(&reflectors.of::<Pod>(), |pod: &Pod| pod.spec.as_ref()?.node_name.clone()),
+            pods_by_node: Index::new(&reflectors.of::<PodView>(), |pod: &PodView| pod.spec.as_ref()?.node_name.clone()),
             slices: Slices::new(context, plan::MANAGER),
             trigger_times: TriggerTimes::default(),
             recorder: context.recorder("endpoint-slice-controller"),
@@ -51,8 +52,8 @@ impl EndpointSlices {
 
     /// The backends of `service`. Nothing updates the readiness of a pod whose Node is gone, so it is left out unless
     /// the Service ignores readiness. A Node that does not decode still exists.
-    fn backends(&self, service: &Service, pods: &[Arc<Pod>]) -> Vec<select::Backend> {
-        let mut backends = select::backends(service, pods.iter().map(Arc::as_ref));
+    fn backends(&self, service: &Service, pods: &[Arc<PodView>]) -> Vec<select::Backend> {
+        let mut backends = select::backends_of(service, pods.iter().map(Arc::as_ref));
         if service.spec.as_ref().and_then(|spec| spec.publish_not_ready_addresses) != Some(true) {
             let unreadable = self.nodes.quarantined();
             backends.retain(|backend| {
@@ -179,8 +180,8 @@ mod tests {
     async fn pod_is_left_out_only_if_its_node_is_gone() {
         for (node, publish_not_ready, want) in [("w1", false, 1), ("other", false, 0), ("other", true, 1)] {
             let context = context_with::<Node>(&[json!({"type": "ADDED", "object": undecodable_node(node)})]).await;
-            let controller = EndpointSlices::new(&context, Members::new(&context));
-            context.reflectors.of::<Pod>().apply(pod("a", "10.0.0.1", true));
+            let controller = EndpointSlices::with(&context, Membership::new(&context));
+            context.reflectors.of::<PodView>().apply(pod("a", "10.0.0.1", true));
 
             let mut service = service(json!([{"port": 80}]));
             service.spec.as_mut().expect("spec").publish_not_ready_addresses = Some(publish_not_ready);

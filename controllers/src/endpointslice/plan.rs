@@ -286,13 +286,13 @@ fn identity(endpoint: &Endpoint) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::endpoints::select::backends;
+    use crate::endpoints::select::backends_of;
     use crate::endpoints::select::testing::{pod, service};
-    use k8s_openapi::api::core::v1::Pod;
+    use pintle_rules::pod_view::PodView;
     use serde_json::json;
 
-    fn slices_for(service: &Service, pods: &[Pod], old: &[EndpointSlice]) -> Plan {
-        plan(&Parent::service(service), groups(&backends(service, pods)), old)
+    fn slices_for(service: &Service, pods: &[PodView], old: &[EndpointSlice]) -> Plan {
+        plan(&Parent::service(service), groups(&backends_of(service, pods)), old)
     }
 
     /// The slices that the API would hold after a first plan.
@@ -344,7 +344,7 @@ mod tests {
         let hints = |wish: Option<&str>, zone: Option<&str>, ready: bool| {
             let mut service = service(json!([{"port": 80}]));
             service.spec.as_mut().expect("spec").traffic_distribution = wish.map(str::to_owned);
-            let mut groups = groups(&backends(&service, &[pod("a", "10.0.0.1", ready)]));
+            let mut groups = groups(&backends_of(&service, &[pod("a", "10.0.0.1", ready)]));
             locate(&mut groups, &service, |node| {
                 assert!(!node.is_empty());
                 zone.map(str::to_owned)

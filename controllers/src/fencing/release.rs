@@ -14,10 +14,10 @@ use pintle_client::object::{reference, time_now};
 use pintle_client::{Key, Recorder, SharedReflector};
 use pintle_rules::claims::{claims_of, volume_name};
 use pintle_rules::fencing::{Exemption, exemption};
+use pintle_rules::pod_view::PodView;
 use serde_json::{Value, json};
 
 use crate::limits;
-use crate::runtime::pods::is_finished;
 use crate::runtime::{Context, Lead, ReconcileError, api, delete_same, is_conflict, is_not_found};
 use crate::volume_attachments::disk;
 
@@ -158,6 +158,11 @@ async fn patch_status(pod: &Pod, status: Value, lead: &Lead) -> Result<(), Recon
         }
         _ => Ok(()),
     }
+}
+
+/// Fencing reads whole pods, because a view lacks the volumes that tie a pod to its node.
+fn is_finished(pod: &Pod) -> bool {
+    PodView::from(pod).is_finished()
 }
 
 fn api_of(pod: &Pod, lead: &Lead) -> Api<Lenient<Pod>> {

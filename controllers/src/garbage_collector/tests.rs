@@ -39,7 +39,7 @@ fn status(code: u16, reason: &str) -> Value {
 fn pod(version: u64, owners: &[&str]) -> Value {
     let owner = |uid: &&str| json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": uid, "uid": uid});
     let owners: Vec<Value> = owners.iter().map(owner).collect();
-    json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"namespace": "ns", "name": "a", "uid": "u",
+    json!({"apiVersion": "v1", "kind": "PodView", "metadata": {"namespace": "ns", "name": "a", "uid": "u",
         "resourceVersion": version.to_string(), "ownerReferences": owners}})
 }
 

@@ -4,15 +4,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::networking::v1::{IPBlock, NetworkPolicy};
 use pintle_api::ingress::class_options::POLICY_MODE;
 use pintle_client::LabelQuery;
 use pintle_rules::ingress_status::{Problem, reason};
+use pintle_rules::pod_view::PodView;
 use pintle_rules::policies::{self, Direction, Party, Ports};
 use pintle_rules::proxy_policies::Identity;
 
-use crate::endpoints::select;
 use crate::limits;
 
 /// The policies of a namespace, and the proxies that they judge.
@@ -26,7 +25,7 @@ pub(super) struct Policies {
 
 impl Policies {
     /// Returns a problem if some node's proxy may not connect to `pod` of `service` at `target`.
-    pub fn problem(&self, service: &str, pod: &Pod, target: SocketAddr) -> Option<Problem> {
+    pub fn problem(&self, service: &str, pod: &PodView, target: SocketAddr) -> Option<Problem> {
         let spec = pod.spec.as_ref().filter(|spec| spec.host_network != Some(true))?;
         let isolating: Vec<_> = self.policies.iter().filter(|policy| isolates(policy, pod)).collect();
         if isolating.is_empty() {
@@ -83,19 +82,19 @@ impl Policies {
     }
 }
 
-fn isolates(policy: &NetworkPolicy, pod: &Pod) -> bool {
+fn isolates(policy: &NetworkPolicy, pod: &PodView) -> bool {
     let selector = policy.spec.as_ref().and_then(|spec| spec.pod_selector.as_ref());
     let selects = || LabelQuery::compile(selector).is_ok_and(|query| query.matches(pod.metadata.labels.as_ref()));
     policies::isolates(policy, Direction::Ingress) && (selector.is_none() || selects())
 }
 
-fn has_port(ports: &Ports, pod: &Pod, port: u16) -> bool {
+fn has_port(ports: &Ports, pod: &PodView, port: u16) -> bool {
     match ports {
         Ports::Every => true,
         Ports::Numbers(ranges) => ranges.iter().any(|one| one.protocol == "TCP" && (one.from..=one.to).contains(&port)),
-        Ports::Named(names) => names
-            .iter()
-            .any(|one| one.protocol == "TCP" && select::named(pod, &one.name, "TCP") == Some(i32::from(port))),
+        Ports::Named(names) => {
+            names.iter().any(|one| one.protocol == "TCP" && pod.named_port(&one.name, "TCP") == Some(i32::from(port)))
+        }
     }
 }
 

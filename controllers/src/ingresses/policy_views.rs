@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Namespace, Node, Pod, Service};
+use k8s_openapi::api::core::v1::{Namespace, Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{IngressClass, NetworkPolicy};
 use pintle_client::addresses::families;
 use pintle_client::{Key, SharedReflector};
 use pintle_rules::ingress_status::{Problem, Route};
+use pintle_rules::pod_view::PodView;
 use pintle_rules::proxy_policies::{self, Identity};
 
 use super::policies::Policies;
@@ -22,7 +23,7 @@ pub(super) struct PolicyViews {
     classes: SharedReflector<IngressClass>,
     services: SharedReflector<Service>,
     slices: SharedReflector<EndpointSlice>,
-    pods: SharedReflector<Pod>,
+    pods: SharedReflector<PodView>,
     namespaces: SharedReflector<Namespace>,
 }
 
@@ -77,7 +78,7 @@ impl PolicyViews {
     }
 
     /// The first pods of a route's backend, each with the address to which the proxy connects.
-    fn backend_pods(&self, namespace: &str, route: &Route) -> Option<Vec<(Arc<Pod>, SocketAddr)>> {
+    fn backend_pods(&self, namespace: &str, route: &Route) -> Option<Vec<(Arc<PodView>, SocketAddr)>> {
         let service = self.services.get(&Key::new(namespace, route.service.as_str()))?;
         let mut ports = service.spec.as_ref()?.ports.iter().flatten();
         let port = ports.find(|port| port.name.as_ref() == Some(&route.port) || port.port.to_string() == route.port)?;

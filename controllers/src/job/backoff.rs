@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::Pod;
+use pintle_rules::pod_view::PodView;
 
 use super::facts::{ended_at, has_succeeded, is_tracked, uid};
 use crate::limits;
@@ -22,22 +22,22 @@ pub(super) struct Backoff {
 
 impl Backoff {
     /// Rebuilds the backoff from the finished pods that the Job's status already accounts for.
-    pub fn recover(job: &Job, all: &[Arc<Pod>]) -> Self {
+    pub fn recover(job: &Job, all: &[Arc<PodView>]) -> Self {
         let uncounted = job.status.as_ref().and_then(|status| status.uncounted_terminated_pods.as_ref());
         let lists = uncounted.into_iter().flat_map(|pods| [&pods.succeeded, &pods.failed]);
         let listed: HashSet<&str> = lists.flatten().flatten().map(String::as_str).collect();
-        let is_accounted_for = |pod: &Pod| {
+        let is_accounted_for = |pod: &PodView| {
             // A terminating pod without the finalizer may have been surplus, which is no failure.
             listed.contains(uid(&pod.metadata)) || (!is_tracked(pod) && pod.metadata.deletion_timestamp.is_none())
         };
 
-        let finished = all.iter().map(|pod| &**pod).filter(|pod| pods::is_finished(pod) && is_accounted_for(pod));
-        let (succeeded, failed): (Vec<&Pod>, Vec<&Pod>) = finished.partition(|pod| has_succeeded(pod));
+        let finished = all.iter().map(|pod| &**pod).filter(|pod| pod.is_finished() && is_accounted_for(pod));
+        let (succeeded, failed): (Vec<&PodView>, Vec<&PodView>) = finished.partition(|pod| has_succeeded(pod));
         Self::default().after(&succeeded, &failed)
     }
 
     /// Returns the backoff after these newly finished pods.
-    pub fn after(self, succeeded: &[&Pod], failed: &[&Pod]) -> Self {
+    pub fn after(self, succeeded: &[&PodView], failed: &[&PodView]) -> Self {
         let last_success = succeeded.iter().map(|pod| ended_at(pod)).max();
         let before = if last_success.is_some() { Self::default() } else { self };
         let later = failed.iter().map(|pod| ended_at(pod)).filter(|end| last_success.is_none_or(|last| *end > last));
@@ -65,7 +65,7 @@ mod tests {
         Timestamp::from_second(second).expect("time")
     }
 
-    fn pods(ends: &[i64]) -> Vec<Pod> {
+    fn pods(ends: &[i64]) -> Vec<PodView> {
         let pod = |end: &i64| {
             let state = json!({"terminated": {"exitCode": 1, "finishedAt": at(*end).to_string()}});
             let container =

@@ -6,10 +6,8 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec};
-use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
-
-use crate::runtime::pods;
+use pintle_rules::pod_view::{ContainerStatusView, PodView};
 
 /// The finalizer that holds a pod until it is counted in its Job's status.
 pub(crate) const TRACKED: &str = "batch.kubernetes.io/job-tracking";
@@ -69,52 +67,52 @@ pub(super) fn uid(meta: &ObjectMeta) -> &str {
     meta.uid.as_deref().unwrap_or_default()
 }
 
-pub(crate) fn is_tracked(pod: &Pod) -> bool {
+pub(crate) fn is_tracked(pod: &PodView) -> bool {
     pod.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == TRACKED)
 }
 
-pub(super) fn is_terminating(pod: &Pod) -> bool {
-    !pods::is_finished(pod) && pod.metadata.deletion_timestamp.is_some()
+pub(super) fn is_terminating(pod: &PodView) -> bool {
+    !pod.is_finished() && pod.metadata.deletion_timestamp.is_some()
 }
 
-pub(super) fn has_succeeded(pod: &Pod) -> bool {
-    pods::phase(pod) == "Succeeded"
+pub(super) fn has_succeeded(pod: &PodView) -> bool {
+    pod.phase() == "Succeeded"
 }
 
 /// True if the pod counts as failed. A terminating pod does too, unless the Job waits for pods to finish.
-pub(super) fn has_failed(spec: &JobSpec, pod: &Pod) -> bool {
-    pods::phase(pod) == "Failed"
+pub(super) fn has_failed(spec: &JobSpec, pod: &PodView) -> bool {
+    pod.phase() == "Failed"
         || (!waits_for_end(spec) && pod.metadata.deletion_timestamp.is_some() && !has_succeeded(pod))
 }
 
 /// The completion index of `pod`, if it has a valid one.
-pub(super) fn index(pod: &Pod) -> Option<i32> {
+pub(super) fn index(pod: &PodView) -> Option<i32> {
     number(pod, INDEX)
 }
 
 /// The completion index of `pod`, if the job still wants it.
-pub(super) fn wanted_index(spec: &JobSpec, pod: &Pod) -> Option<i32> {
+pub(super) fn wanted_index(spec: &JobSpec, pod: &PodView) -> Option<i32> {
     index(pod).filter(|index| *index < spec.completions.unwrap_or(0))
 }
 
 /// How often earlier pods of the index failed and counted.
-pub(super) fn failures(pod: &Pod) -> i32 {
+pub(super) fn failures(pod: &PodView) -> i32 {
     number(pod, FAILURES).unwrap_or(0)
 }
 
-pub(super) fn ignored_failures(pod: &Pod) -> i32 {
+pub(super) fn ignored_failures(pod: &PodView) -> i32 {
     number(pod, IGNORED_FAILURES).unwrap_or(0)
 }
 
-fn number(pod: &Pod, annotation: &str) -> Option<i32> {
+fn number(pod: &PodView, annotation: &str) -> Option<i32> {
     pod.metadata.annotations.as_ref()?.get(annotation)?.parse().ok().filter(|number| *number >= 0)
 }
 
 /// The time at which the pod ended: that of its last container, or else when it became unready, was deleted, or was
 /// created.
-pub(super) fn ended_at(pod: &Pod) -> Timestamp {
+pub(super) fn ended_at(pod: &PodView) -> Timestamp {
     let not_ready = || {
-        let ready = pods::condition(pod, "Ready").filter(|ready| ready.status == "False")?;
+        let ready = pod.condition("Ready").filter(|ready| ready.status == "False")?;
         ready.last_transition_time.as_ref().map(|time| time.0)
     };
     let deleted = || {
@@ -126,11 +124,10 @@ pub(super) fn ended_at(pod: &Pod) -> Timestamp {
 }
 
 /// Sidecars end after the others, so they count too.
-fn containers_ended_at(pod: &Pod) -> Option<Timestamp> {
+fn containers_ended_at(pod: &PodView) -> Option<Timestamp> {
     let (spec, status) = (pod.spec.as_ref()?, pod.status.as_ref()?);
-    let is_sidecar = |status: &&ContainerStatus| {
-        let inits = spec.init_containers.iter().flatten();
-        inits.into_iter().any(|init| init.name == status.name && init.restart_policy.as_deref() == Some("Always"))
+    let is_sidecar = |status: &&ContainerStatusView| {
+        spec.init_containers.iter().any(|init| init.name == status.name && init.is_sidecar())
     };
     let sidecars = status.init_container_statuses.iter().flatten().filter(is_sidecar);
     let ends = status.container_statuses.iter().flatten().chain(sidecars).map(|container| {

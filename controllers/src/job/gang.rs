@@ -15,6 +15,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference}
 use kube::Resource;
 use pintle_api::names::encode_hash;
 use pintle_client::object::controller_reference;
+use pintle_rules::pod_view::PodView;
 
 use super::facts::{is_suspended, uid};
 use super::indexes::Indexes;
@@ -95,7 +96,7 @@ fn has_started(group: &PodGroup) -> bool {
     conditions.any(|condition| condition.type_ == "PodGroupScheduled" && condition.status == "True")
 }
 
-fn group_of(pod: &Pod) -> Option<&String> {
+fn group_of(pod: &PodView) -> Option<&String> {
     pod.spec.as_ref()?.scheduling_group.as_ref()?.pod_group_name.as_ref()
 }
 

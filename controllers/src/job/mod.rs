@@ -26,13 +26,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobStatus};
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::scheduling::v1alpha2::PodGroup;
 use kube::Api;
-use kube::api::PostParams;
 use parking_lot::Mutex;
 use pintle_client::object::reference;
 use pintle_client::{Key, LabelQuery, ObjectEvent, SharedReflector};
+use pintle_rules::pod_view::PodView;
 use pintle_rules::selector::InvalidOperator;
 
 pub(crate) use facts::{end_of, until};
@@ -41,7 +40,7 @@ pub use orphans::Orphans;
 use crate::limits;
 use crate::runtime::{
     Context, Controller, Expectations, Intake, Lead, Outcome, OwnedPods, PodOwner, ReconcileError, Written, api,
-    is_not_found, owner_of, pods,
+    is_not_found, owner_of, pods, update_status,
 };
 use backoff::Backoff;
 use plan::Step;
@@ -104,7 +103,7 @@ impl Jobs {
     }
 
     /// The backoff for the pods that the status accounts for.
-    fn backoff(&self, key: &Key, job: &Job, pods: &[Arc<Pod>]) -> Backoff {
+    fn backoff(&self, key: &Key, job: &Job, pods: &[Arc<PodView>]) -> Backoff {
         let recover = || Memory { uid: job.metadata.uid.clone(), backoff: Backoff::recover(job, pods) };
         self.memory.lock().entry(key.clone()).or_insert_with(recover).backoff
     }
@@ -113,7 +112,7 @@ impl Jobs {
     async fn write(&self, key: &Key, job: &mut Job, status: &JobStatus, lead: &Lead) -> Result<bool, ReconcileError> {
         let changed = Job { status: Some(status::shown(status.clone())), ..job.clone() };
         let jobs: Api<Job> = Api::namespaced(lead.client.clone(), &key.namespace);
-        match jobs.replace_status(&key.name, &PostParams::default(), &changed).await {
+        match update_status(&jobs, job, &changed).await {
             Ok(stored) => {
                 self.written.note(&stored.metadata);
                 *job = stored;
@@ -140,7 +139,7 @@ impl Jobs {
 }
 
 /// Observes a finalizer removal for both the Job that controls the pod and the one that controlled it before.
-fn on_release(jobs: &SharedReflector<Job>, releases: &Expectations, intake: &Intake, event: &ObjectEvent<Pod>) {
+fn on_release(jobs: &SharedReflector<Job>, releases: &Expectations, intake: &Intake, event: &ObjectEvent<PodView>) {
     let (pod, old) = match event {
         ObjectEvent::Updated { old, new } => (new, Some(old)),
         ObjectEvent::Added(pod) | ObjectEvent::Deleted(pod) => (pod, None),

@@ -5,7 +5,7 @@
 use std::cmp::Reverse;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
+use pintle_rules::pod_view::PodView;
 
 use crate::runtime::pods;
 
@@ -21,17 +21,17 @@ pub(super) struct Rank {
 }
 
 impl Rank {
-    pub fn of(pod: &Pod) -> Self {
+    pub fn of(pod: &PodView) -> Self {
         let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
         Self {
             is_scheduled: node.is_some_and(|name| !name.is_empty()),
-            phase: match pods::phase(pod) {
+            phase: match pod.phase() {
                 "Running" => 2,
                 "Unknown" => 1,
                 _ => 0,
             },
-            is_ready: pods::is_ready(pod),
-            ready_since: pods::ready_since(pod).map(Reverse),
+            is_ready: pod.is_ready(),
+            ready_since: pod.ready_since().map(Reverse),
             restarts: Reverse((pods::restarts(pod), pods::sidecar_restarts(pod))),
             created: pod.metadata.creation_timestamp.as_ref().map(|time| Reverse(time.0)),
         }

@@ -4,10 +4,10 @@
 //! Invariant: the pods of other controllers, and of Jobs that are managed elsewhere, are left alone.
 
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use pintle_client::object::controller_of;
 use pintle_client::{Index, Key, SharedReflector};
+use pintle_rules::pod_view::PodView;
 
 use super::facts::{end_of, is_managed_elsewhere, is_tracked, uid};
 use super::work;
@@ -16,8 +16,8 @@ use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError,
 
 pub struct Orphans {
     jobs: SharedReflector<Job>,
-    pods: SharedReflector<Pod>,
-    by_job: Index<Pod>,
+    pods: SharedReflector<PodView>,
+    by_job: Index<PodView>,
 }
 
 impl Orphans {
@@ -25,12 +25,12 @@ impl Orphans {
         Self::over(context.reflectors.of(), context.reflectors.of())
     }
 
-    pub(super) fn over(jobs: SharedReflector<Job>, pods: SharedReflector<Pod>) -> Self {
+    pub(super) fn over(jobs: SharedReflector<Job>, pods: SharedReflector<PodView>) -> Self {
         Self { by_job: Index::by_controller(&pods), jobs, pods }
     }
 
     /// True if the pod's Job exists, but is not in the cache yet. Another controller may have just created both.
-    async fn has_uncached_job(&self, key: &Key, pod: &Pod, lead: &Lead) -> Result<bool, ReconcileError> {
+    async fn has_uncached_job(&self, key: &Key, pod: &PodView, lead: &Lead) -> Result<bool, ReconcileError> {
         let Some(owner) = controller_of(&pod.metadata) else { return Ok(false) };
         if owner_of(&self.jobs, pod).is_some_and(|job| end_of(&job).is_some()) {
             return Ok(false);
@@ -43,7 +43,7 @@ impl Orphans {
 }
 
 /// True if `pod` has the tracking finalizer and no Job will remove it.
-fn is_stuck(jobs: &SharedReflector<Job>, pod: &Pod) -> bool {
+fn is_stuck(jobs: &SharedReflector<Job>, pod: &PodView) -> bool {
     if !is_tracked(pod) {
         return false;
     }
@@ -81,7 +81,7 @@ impl Controller for Orphans {
             if self.has_uncached_job(key, &pod, lead).await? {
                 return Ok(Outcome::After(limits::RETRY_AWAITED));
             }
-            let stored: Api<Pod> = Api::namespaced(lead.client.clone(), &key.namespace);
+            let stored: Api<PodView> = Api::namespaced(lead.client.clone(), &key.namespace);
             // Only patch this version: a Job may be adopting the pod, and then needs the finalizer.
             work::release(&stored, &pod, true).await.map_err(api("remove the finalizer of a pod without job"))?;
         }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
-use k8s_openapi::api::core::v1::Pod;
+use pintle_rules::pod_view::PodView;
 
 use super::backoff::{self, Backoff};
 use super::facts::{
@@ -21,12 +21,11 @@ use super::indexes::Indexes;
 use super::order::Rank;
 use super::policy::{self, FailureAction};
 use crate::limits;
-use crate::runtime::pods;
 
 /// The state of a Job, derived from its pods.
 #[derive(Debug)]
 pub(super) struct Observation {
-    pub active: Vec<Arc<Pod>>,
+    pub active: Vec<Arc<PodView>>,
     pub ready: i32,
     pub terminating: i32,
     /// Pods or, if indexed, indexes that succeeded, counted in the status or not.
@@ -35,7 +34,7 @@ pub(super) struct Observation {
     /// Present only with `backoffLimitPerIndex`.
     pub failed_indexes: Option<Indexes>,
     /// The last failed pod of each index that has no other: its successor inherits its count of failures.
-    pub unreplaced: BTreeMap<i32, Arc<Pod>>,
+    pub unreplaced: BTreeMap<i32, Arc<PodView>>,
     pub backoff: Backoff,
     /// How the job ends: `SuccessCriteriaMet` or `FailureTarget` when it is new, `Failed` if the target is in the
     /// status.
@@ -53,12 +52,18 @@ pub(super) enum Step {
     /// A pod for each entry, with its completion index if the job has such.
     Create(Vec<Option<i32>>),
     /// Deletes pods that are not to count as failed.
-    Remove(Vec<Arc<Pod>>),
+    Remove(Vec<Arc<PodView>>),
     /// Deletes pods that still count, because the Job is finished.
-    End(Vec<Arc<Pod>>),
+    End(Vec<Arc<PodView>>),
 }
 
-pub(super) fn observe(job: &Job, spec: &JobSpec, pods: &[Arc<Pod>], before: Backoff, now: Timestamp) -> Observation {
+pub(super) fn observe(
+    job: &Job,
+    spec: &JobSpec,
+    pods: &[Arc<PodView>],
+    before: Backoff,
+    now: Timestamp,
+) -> Observation {
     let empty = JobStatus::default();
     let status = job.status.as_ref().unwrap_or(&empty);
     let uncounted = status.uncounted_terminated_pods.as_ref();
@@ -69,21 +74,22 @@ pub(super) fn observe(job: &Job, spec: &JobSpec, pods: &[Arc<Pod>], before: Back
     );
     // A pod without the finalizer has been counted already, or must not be.
     let tracked = || pods.iter().filter(|pod| is_tracked(pod));
-    let counts = |pod: &Pod| !is_indexed(spec) || wanted_index(spec, pod).is_some();
-    let new = |known: &HashSet<String>, ended: &dyn Fn(&Pod) -> bool| -> Vec<&Pod> {
+    let counts = |pod: &PodView| !is_indexed(spec) || wanted_index(spec, pod).is_some();
+    let new = |known: &HashSet<String>, ended: &dyn Fn(&PodView) -> bool| -> Vec<&PodView> {
         let ended = tracked().filter(|pod| ended(pod) && counts(pod) && !known.contains(uid(&pod.metadata)));
         ended.map(|pod| &**pod).collect()
     };
     let successes = new(&counted_successes, &has_succeeded);
-    let losses =
-        new(&counted_failures, &|pod: &Pod| has_failed(spec, pod) && !counted_successes.contains(uid(&pod.metadata)));
+    let losses = new(&counted_failures, &|pod: &PodView| {
+        has_failed(spec, pod) && !counted_successes.contains(uid(&pod.metadata))
+    });
     let failed = losses.iter().filter(|pod| policy::evaluate(spec, pod) != FailureAction::Ignore).count();
     let total = |counted: Option<i32>, uncounted: usize, new: usize| {
         counted.unwrap_or(0).saturating_add(i32::try_from(uncounted + new).unwrap_or(i32::MAX))
     };
-    let active: Vec<Arc<Pod>> = pods.iter().filter(|pod| pods::is_active(pod)).cloned().collect();
+    let active: Vec<Arc<PodView>> = pods.iter().filter(|pod| pod.is_active()).cloned().collect();
     let mut observed = Observation {
-        ready: number(active.iter().filter(|pod| pods::is_ready(pod))),
+        ready: number(active.iter().filter(|pod| pod.is_ready())),
         terminating: number(pods.iter().filter(|pod| is_terminating(pod))),
         active,
         succeeded: total(status.succeeded, counted_successes.len(), successes.len()),
@@ -125,13 +131,13 @@ fn standing_verdict(status: &JobStatus, now: Timestamp) -> Option<JobCondition> 
 fn failure(
     spec: &JobSpec,
     status: &JobStatus,
-    pods: &[Arc<Pod>],
+    pods: &[Arc<PodView>],
     exhausted: bool,
     now: Timestamp,
 ) -> (Option<JobCondition>, Option<Duration>) {
     let target = |reason: &str, message: &str| Some(condition("FailureTarget", "True", reason, message, now));
     // The exit code of a pod that was deleted for a suspension or as surplus must not fail the Job.
-    let was_removed = |pod: &Pod| !is_tracked(pod) && pod.metadata.deletion_timestamp.is_some();
+    let was_removed = |pod: &PodView| !is_tracked(pod) && pod.metadata.deletion_timestamp.is_some();
     let mut evaluated = pods.iter().filter(|pod| has_failed(spec, pod) && !was_removed(pod));
     let fatal = evaluated.find_map(|pod| match policy::evaluate(spec, pod) {
         FailureAction::FailJob(why) => Some(why),
@@ -152,11 +158,11 @@ fn failure(
 }
 
 /// Containers that are restarted in their pods count towards the same limit.
-fn restarts_too_often(spec: &JobSpec, pods: &[Arc<Pod>]) -> bool {
+fn restarts_too_often(spec: &JobSpec, pods: &[Arc<PodView>]) -> bool {
     if spec.template.spec.as_ref().and_then(|pod| pod.restart_policy.as_deref()) != Some("OnFailure") {
         return false;
     }
-    let living = pods.iter().filter(|pod| matches!(pods::phase(pod), "Running" | "Pending"));
+    let living = pods.iter().filter(|pod| matches!(pod.phase(), "Running" | "Pending"));
     let statuses = living.filter_map(|pod| pod.status.as_ref()).flat_map(|status| {
         let inits = status.init_container_statuses.iter().flatten();
         inits.chain(status.container_statuses.iter().flatten())
@@ -166,11 +172,11 @@ fn restarts_too_often(spec: &JobSpec, pods: &[Arc<Pod>]) -> bool {
 }
 
 impl Observation {
-    fn see_indexes(&mut self, spec: &JobSpec, status: &JobStatus, pods: &[Arc<Pod>], now: Timestamp) {
+    fn see_indexes(&mut self, spec: &JobSpec, status: &JobStatus, pods: &[Arc<PodView>], now: Timestamp) {
         let completions = spec.completions.unwrap_or(0);
         // An index keeps its first result, because the API refuses one that is both completed and failed. A deleted pod
         // counts as failed at once, but may still succeed.
-        let of = |holds: &dyn Fn(&Pod) -> bool, except: &Indexes| -> Indexes {
+        let of = |holds: &dyn Fn(&PodView) -> bool, except: &Indexes| -> Indexes {
             let pods = pods.iter().filter(|pod| is_tracked(pod) && holds(pod));
             pods.filter_map(|pod| wanted_index(spec, pod)).filter(|index| !except.has(*index)).collect()
         };
@@ -209,7 +215,7 @@ impl Observation {
 }
 
 /// True if `pod` failed and its index gets no other pod.
-fn is_lost(spec: &JobSpec, pod: &Pod, limit: i32) -> bool {
+fn is_lost(spec: &JobSpec, pod: &PodView, limit: i32) -> bool {
     has_failed(spec, pod)
         && match policy::evaluate(spec, pod) {
             FailureAction::FailIndex => true,
@@ -218,10 +224,15 @@ fn is_lost(spec: &JobSpec, pod: &Pod, limit: i32) -> bool {
         }
 }
 
-fn unreplaced(spec: &JobSpec, pods: &[Arc<Pod>], active: &[Arc<Pod>], over: &Indexes) -> BTreeMap<i32, Arc<Pod>> {
+fn unreplaced(
+    spec: &JobSpec,
+    pods: &[Arc<PodView>],
+    active: &[Arc<PodView>],
+    over: &Indexes,
+) -> BTreeMap<i32, Arc<PodView>> {
     let over = over.union(&active.iter().filter_map(|pod| index(pod)).collect());
-    let mut last: BTreeMap<i32, Arc<Pod>> = BTreeMap::new();
-    let rank = |pod: &Pod| (failures(pod).saturating_add(ignored_failures(pod)), ended_at(pod));
+    let mut last: BTreeMap<i32, Arc<PodView>> = BTreeMap::new();
+    let rank = |pod: &PodView| (failures(pod).saturating_add(ignored_failures(pod)), ended_at(pod));
     for pod in pods.iter().filter(|pod| is_tracked(pod) && has_failed(spec, pod)) {
         let Some(index) = wanted_index(spec, pod).filter(|index| !over.has(*index)) else { continue };
         let other = last.get(&index);
@@ -232,7 +243,7 @@ fn unreplaced(spec: &JobSpec, pods: &[Arc<Pod>], active: &[Arc<Pod>], over: &Ind
     last
 }
 
-pub(super) fn step(job: &Job, spec: &JobSpec, observed: &Observation, pods: &[Arc<Pod>], now: Timestamp) -> Step {
+pub(super) fn step(job: &Job, spec: &JobSpec, observed: &Observation, pods: &[Arc<PodView>], now: Timestamp) -> Step {
     if observed.verdict.is_some() {
         return Step::End(observed.active.clone());
     }
@@ -288,7 +299,7 @@ fn after_failures_of_index(indexes: Vec<i32>, observed: &Observation, now: Times
     }
 }
 
-fn free_indexes(spec: &JobSpec, observed: &Observation, pods: &[Arc<Pod>], count: usize) -> Vec<i32> {
+fn free_indexes(spec: &JobSpec, observed: &Observation, pods: &[Arc<PodView>], count: usize) -> Vec<i32> {
     let ending = pods.iter().filter(|pod| waits_for_end(spec) && is_terminating(pod));
     let busy = observed.active.iter().chain(ending).filter_map(|pod| index(pod)).collect();
     let mut taken = observed.succeeded_indexes.union(&busy);
@@ -300,8 +311,8 @@ fn free_indexes(spec: &JobSpec, observed: &Observation, pods: &[Arc<Pod>], count
 
 /// Chooses at least `count` active pods to delete, the least valuable first. In an indexed Job, pods without a valid
 /// and unique index come first.
-fn surplus(spec: &JobSpec, active: &[Arc<Pod>], count: usize) -> Vec<Arc<Pod>> {
-    let mut ranked: Vec<&Arc<Pod>> = active.iter().collect();
+fn surplus(spec: &JobSpec, active: &[Arc<PodView>], count: usize) -> Vec<Arc<PodView>> {
+    let mut ranked: Vec<&Arc<PodView>> = active.iter().collect();
     if count > 0 || is_indexed(spec) {
         ranked.sort_by_cached_key(|pod| Rank::of(pod));
     }

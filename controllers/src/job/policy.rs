@@ -3,7 +3,7 @@
 use k8s_openapi::api::batch::v1::{
     JobSpec, PodFailurePolicyOnExitCodesRequirement, PodFailurePolicyOnPodConditionsPattern, PodFailurePolicyRule,
 };
-use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
+use pintle_rules::pod_view::{ContainerStatusView, PodView};
 
 use super::indexes::Indexes;
 
@@ -20,7 +20,7 @@ pub(super) enum FailureAction {
 }
 
 /// Returns the action of the first rule that matches the failed `pod`.
-pub(super) fn evaluate(spec: &JobSpec, pod: &Pod) -> FailureAction {
+pub(super) fn evaluate(spec: &JobSpec, pod: &PodView) -> FailureAction {
     let rules = spec.pod_failure_policy.iter().flat_map(|policy| &policy.rules).enumerate();
     let evaluated = rules.into_iter().find_map(|(at, rule)| {
         let why = matches(rule, pod)?;
@@ -36,7 +36,7 @@ pub(super) fn evaluate(spec: &JobSpec, pod: &Pod) -> FailureAction {
 }
 
 /// How the rule matches, if it does.
-fn matches(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
+fn matches(rule: &PodFailurePolicyRule, pod: &PodView) -> Option<String> {
     let (namespace, name) = (pod.metadata.namespace.as_deref(), pod.metadata.name.as_deref());
     let name = format!("{}/{}", namespace.unwrap_or_default(), name.unwrap_or_default());
     if let Some(wanted) = &rule.on_exit_codes {
@@ -47,9 +47,9 @@ fn matches(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
     Some(format!("Pod {name} has condition {condition}"))
 }
 
-fn exit_code<'a>(wanted: &PodFailurePolicyOnExitCodesRequirement, pod: &'a Pod) -> Option<(&'a str, i32)> {
+fn exit_code<'a>(wanted: &PodFailurePolicyOnExitCodesRequirement, pod: &'a PodView) -> Option<(&'a str, i32)> {
     let status = pod.status.as_ref()?;
-    let matching = |container: &'a ContainerStatus| {
+    let matching = |container: &'a ContainerStatusView| {
         let code = container.state.as_ref()?.terminated.as_ref()?.exit_code;
         let named = wanted.container_name.as_ref().is_none_or(|name| *name == container.name);
         let listed = wanted.values.contains(&code);
@@ -64,7 +64,7 @@ fn exit_code<'a>(wanted: &PodFailurePolicyOnExitCodesRequirement, pod: &'a Pod) 
     containers.chain(status.init_container_statuses.iter().flatten()).find_map(matching)
 }
 
-fn condition<'a>(wanted: &[PodFailurePolicyOnPodConditionsPattern], pod: &'a Pod) -> Option<&'a str> {
+fn condition<'a>(wanted: &[PodFailurePolicyOnPodConditionsPattern], pod: &'a PodView) -> Option<&'a str> {
     let conditions = pod.status.as_ref()?.conditions.as_ref()?;
     let fits = |pattern: &PodFailurePolicyOnPodConditionsPattern, kind: &str, status: &str| {
         // The default of a pattern's status, for rules stored without it.
@@ -102,7 +102,7 @@ mod tests {
         serde_json::from_value(spec).expect("spec")
     }
 
-    fn pod(code: i32, condition: &str) -> Pod {
+    fn pod(code: i32, condition: &str) -> PodView {
         let ended = |name: &str, code: i32| {
             json!({"name": name, "image": "", "imageID": "", "ready": false, "restartCount": 0,
             "state": {"terminated": {"exitCode": code}}})

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec, JobStatus, UncountedTerminatedPods};
-use k8s_openapi::api::core::v1::Pod;
+use pintle_rules::pod_view::PodView;
 
 use super::facts::{
     condition, has_failed, has_succeeded, index, is_indexed, is_suspended, is_tracked, stamp, uid, wanted_index,
@@ -34,7 +34,7 @@ pub(super) struct Counts {
 pub(super) struct Settled {
     pub status: JobStatus,
     /// Ended pods that the status accounts for.
-    pub release: Vec<Arc<Pod>>,
+    pub release: Vec<Arc<PodView>>,
     /// `Suspended` or `Resumed`, if the job became that.
     pub turned: Option<&'static str>,
     /// How the job ends, once all pods are counted and gone.
@@ -48,7 +48,7 @@ pub(super) struct Settled {
 pub(super) fn settle(
     job: &Job,
     spec: &JobSpec,
-    pods: &[Arc<Pod>],
+    pods: &[Arc<PodView>],
     observed: &Observation,
     counts: Counts,
     may_end: bool,
@@ -101,7 +101,7 @@ impl Settled {
         &mut self,
         job: &Job,
         spec: &JobSpec,
-        pods: &[Arc<Pod>],
+        pods: &[Arc<PodView>],
         observed: &Observation,
         verdict: Option<&JobCondition>,
     ) -> bool {
@@ -221,8 +221,8 @@ fn put(status: &mut JobStatus, new: JobCondition) {
 }
 
 /// By index, so that they are completed in order.
-fn in_order<'a>(spec: &JobSpec, pods: &'a [Arc<Pod>]) -> Vec<&'a Arc<Pod>> {
-    let mut pods: Vec<&Arc<Pod>> = pods.iter().collect();
+fn in_order<'a>(spec: &JobSpec, pods: &'a [Arc<PodView>]) -> Vec<&'a Arc<PodView>> {
+    let mut pods: Vec<&Arc<PodView>> = pods.iter().collect();
     if is_indexed(spec) {
         pods.sort_by_key(|pod| index(pod));
     }
@@ -230,7 +230,7 @@ fn in_order<'a>(spec: &JobSpec, pods: &'a [Arc<Pod>]) -> Vec<&'a Arc<Pod>> {
 }
 
 /// True if `pod` no longer needs its finalizer. The last failed pod of an index keeps it until it has a successor.
-fn is_over(job: &Job, observed: &Observation, verdict: Option<&JobCondition>, pod: &Pod, failed: bool) -> bool {
+fn is_over(job: &Job, observed: &Observation, verdict: Option<&JobCondition>, pod: &PodView, failed: bool) -> bool {
     if job.metadata.deletion_timestamp.is_some() || verdict.is_some() || has_succeeded(pod) {
         return true;
     }

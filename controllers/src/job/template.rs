@@ -3,6 +3,7 @@
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
 use k8s_openapi::api::core::v1::{Container, EnvVar, EnvVarSource, ObjectFieldSelector, Pod};
 use pintle_client::object::controller_reference;
+use pintle_rules::pod_view::PodView;
 
 use super::facts::{FAILURES, IGNORED_FAILURES, INDEX, TRACKED, failures, ignored_failures};
 use super::policy::{self, FailureAction};
@@ -14,7 +15,7 @@ const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
 const PREFIX_MAX: usize = 58;
 
 /// A pod of `job`, for the completion index if it has such. `before` is the failed pod that it replaces.
-pub(super) fn pod(job: &Job, spec: &JobSpec, index: Option<i32>, before: Option<&Pod>) -> Pod {
+pub(super) fn pod(job: &Job, spec: &JobSpec, index: Option<i32>, before: Option<&PodView>) -> Pod {
     let mut pod = pods::from_template(&spec.template, controller_reference(job));
     let finalizers = pod.metadata.finalizers.get_or_insert_default();
     if !finalizers.iter().any(|finalizer| finalizer == TRACKED) {
@@ -41,7 +42,7 @@ pub(super) fn pod(job: &Job, spec: &JobSpec, index: Option<i32>, before: Option<
 }
 
 /// The failures of an index after `before` failed too: those that count, and those that were ignored.
-fn inherited(spec: &JobSpec, before: &Pod) -> (i32, i32) {
+fn inherited(spec: &JobSpec, before: &PodView) -> (i32, i32) {
     let (failures, ignored) = (failures(before), ignored_failures(before));
     match policy::evaluate(spec, before) {
         FailureAction::Ignore => (failures, ignored.saturating_add(1)),
@@ -79,7 +80,7 @@ mod tests {
         serde_json::from_value(json!({"metadata": {"name": name, "uid": "u"}, "spec": spec})).expect("job")
     }
 
-    fn made(job: &Job, index: Option<i32>, before: Option<&Pod>) -> Value {
+    fn made(job: &Job, index: Option<i32>, before: Option<&PodView>) -> Value {
         serde_json::to_value(pod(job, job.spec.as_ref().expect("spec"), index, before)).expect("json")
     }
 
@@ -106,12 +107,12 @@ mod tests {
     fn pod_inherits_failure_count_of_its_index() {
         let rules = json!([{"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]}]);
         let job = job("j", json!({"backoffLimitPerIndex": 3, "podFailurePolicy": {"rules": rules}}));
-        let failed = |condition: &str| -> Pod {
+        let failed = |condition: &str| -> PodView {
             let annotations = json!({FAILURES: "2", IGNORED_FAILURES: "1"});
             let status = json!({"phase": "Failed", "conditions": [{"type": condition, "status": "True"}]});
             serde_json::from_value(json!({"metadata": {"annotations": annotations}, "status": status})).expect("pod")
         };
-        let counts = |before: Option<&Pod>| {
+        let counts = |before: Option<&PodView>| {
             let annotations = made(&job, Some(0), before)["metadata"]["annotations"].take();
             (annotations[FAILURES].clone(), annotations[IGNORED_FAILURES].clone())
         };

@@ -11,6 +11,7 @@ use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams};
 use pintle_client::Key;
 use pintle_client::object::reference;
+use pintle_rules::pod_view::PodView;
 use serde_json::json;
 
 use super::facts::{TRACKED, is_tracked, uid};
@@ -18,7 +19,7 @@ use super::plan::{Observation, Step, number};
 use super::status::Counts;
 use super::{Jobs, gang, template};
 use crate::limits;
-use crate::runtime::{Lead, ReconcileError, api, delete_same, is_not_found, is_terminating, message, pods};
+use crate::runtime::{Lead, ReconcileError, api, delete_same, is_not_found, is_terminating, message};
 
 /// The result of executing a step.
 pub(super) struct Done {
@@ -30,7 +31,7 @@ pub(super) struct Done {
 
 /// Removes the tracking finalizer of `pod`; NotFound counts as success. With `unchanged`, the patch has a
 /// resourceVersion precondition.
-pub(super) async fn release(stored: &Api<Pod>, pod: &Pod, unchanged: bool) -> Result<(), kube::Error> {
+pub(super) async fn release(stored: &Api<PodView>, pod: &PodView, unchanged: bool) -> Result<(), kube::Error> {
     let mut patch = json!({"metadata": {"uid": pod.metadata.uid, "$deleteFromPrimitiveList/finalizers": [TRACKED]}});
     if unchanged {
         patch["metadata"]["resourceVersion"] = json!(pod.metadata.resource_version);
@@ -132,12 +133,12 @@ impl Jobs {
         &self,
         key: &Key,
         job: &Job,
-        pods: Vec<Arc<Pod>>,
+        pods: Vec<Arc<PodView>>,
         mut counts: Counts,
         count: bool,
         lead: &Lead,
     ) -> Done {
-        let stored: Api<Pod> = Api::namespaced(lead.client.clone(), &key.namespace);
+        let stored: Api<PodView> = Api::namespaced(lead.client.clone(), &key.namespace);
         // All of them are expected before the first is sent: none may be chosen again meanwhile.
         pods.iter().for_each(|pod| self.owned.expect_deletion(key, pod));
         let results = join_all(pods.iter().map(|pod| self.delete_one(key, job, &stored, pod, count))).await;
@@ -147,7 +148,7 @@ impl Jobs {
                 Ok(()) => {
                     counts.active -= 1;
                     counts.terminating += 1;
-                    counts.ready -= i32::from(pods::is_ready(pod));
+                    counts.ready -= i32::from(pod.is_ready());
                 }
                 Err(failure) => (complete, error) = (false, Some(failure)),
             }
@@ -159,8 +160,8 @@ impl Jobs {
         &self,
         key: &Key,
         job: &Job,
-        stored: &Api<Pod>,
-        pod: &Pod,
+        stored: &Api<PodView>,
+        pod: &PodView,
         count: bool,
     ) -> Result<(), ReconcileError> {
         let name = pod.metadata.name.as_deref().unwrap_or_default();
@@ -192,10 +193,10 @@ impl Jobs {
     pub(super) async fn release(
         &self,
         key: &Key,
-        pods: &[Arc<Pod>],
+        pods: &[Arc<PodView>],
         lead: &Lead,
     ) -> (HashSet<String>, Option<ReconcileError>) {
-        let stored: Api<Pod> = Api::namespaced(lead.client.clone(), &key.namespace);
+        let stored: Api<PodView> = Api::namespaced(lead.client.clone(), &key.namespace);
         let results = join_all(pods.iter().map(|pod| self.release_one(key, &stored, pod))).await;
         let (mut free, mut trouble) = (HashSet::new(), None);
         for (pod, result) in pods.iter().zip(results) {
@@ -207,7 +208,7 @@ impl Jobs {
         (free, trouble)
     }
 
-    async fn release_one(&self, key: &Key, stored: &Api<Pod>, pod: &Pod) -> Result<(), kube::Error> {
+    async fn release_one(&self, key: &Key, stored: &Api<PodView>, pod: &PodView) -> Result<(), kube::Error> {
         if !is_tracked(pod) {
             return Ok(());
         }
@@ -221,7 +222,7 @@ impl Jobs {
     }
 
     /// Drops the expectations for changes that the cache already shows, since no further event will satisfy them.
-    fn await_what_is_not_shown(&self, key: &Key, pod: &Pod) {
+    fn await_what_is_not_shown(&self, key: &Key, pod: &PodView) {
         let shown = self.owned.all.get(&Key::of(&pod.metadata)).filter(|shown| shown.metadata.uid == pod.metadata.uid);
         if shown.as_ref().is_none_or(|shown| shown.metadata.deletion_timestamp.is_some()) {
             self.owned.forget_deletion(key, pod);

@@ -12,7 +12,7 @@ pub mod plan;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Namespace, Pod};
+use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{IngressClass, NetworkPolicy};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -20,6 +20,7 @@ use parking_lot::{Mutex, RwLock};
 use pintle_base::clock::{self, Instant};
 use pintle_client::object::{controller_of, reference};
 use pintle_client::{Key, ObjectEvent, Recorder, SharedReflector};
+use pintle_rules::pod_view::PodView;
 use pintle_rules::proxy_policies::Identity;
 
 use self::namespace::{Planned, Stored};
@@ -31,7 +32,7 @@ use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError}
 
 pub struct NetworkPolicies {
     policies: SharedReflector<NetworkPolicy>,
-    pods: SharedReflector<Pod>,
+    pods: SharedReflector<PodView>,
     namespaces: SharedReflector<Namespace>,
     classes: SharedReflector<IngressClass>,
     all_slices: SharedReflector<EndpointSlice>,
@@ -75,7 +76,7 @@ impl NetworkPolicies {
             true => self.pods.list(),
             false => self.pods.in_namespace(name),
         };
-        let pods: Vec<&Pod> = pods.iter().map(Arc::as_ref).collect();
+        let pods: Vec<&PodView> = pods.iter().map(Arc::as_ref).collect();
         let mut around: BTreeMap<&str, Option<BTreeMap<String, String>>> = BTreeMap::new();
         for pod in &pods {
             let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
@@ -152,14 +153,14 @@ impl Controller for NetworkPolicies {
                 return;
             }
             let states = match event {
-                ObjectEvent::Updated { old, new } if !plan::concerns(old, new) => return,
+                ObjectEvent::Updated { old, new } if !plan::affects_peers(old, new) => return,
                 ObjectEvent::Updated { old, new } => vec![old, new],
                 ObjectEvent::Added(pod) | ObjectEvent::Deleted(pod) => vec![pod],
             };
             let around = labels(&namespaces, event.object().metadata.namespace.as_deref().unwrap_or_default());
             for (key, peers) in &*named {
                 let names =
-                    |pod: &Arc<Pod>| peers.iter().any(|peer| peer.selects(&key.namespace, pod, around.as_ref()));
+                    |pod: &Arc<PodView>| peers.iter().any(|peer| peer.matches(&key.namespace, pod, around.as_ref()));
                 if states.iter().any(|pod| names(pod)) {
                     // Batch the changes, so that a rollout costs a few scans of all pods instead of one per pod.
                     to.add_after(Key::cluster(key.namespace.as_str()), limits::POLICY_PAUSE);

@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
+use pintle_rules::pod_view::PodView;
 use pintle_rules::proxy_policies::Identity;
 
 use super::plan::{self, Labels, Named};
@@ -48,7 +48,7 @@ pub(super) const LIMITS: Limits = Limits {
 pub(super) fn plan<'a>(
     namespace: &str,
     mut stored: Vec<Stored<'a>>,
-    pods: &[&Pod],
+    pods: &[&PodView],
     around: &BTreeMap<&str, Option<Labels>>,
     proxy: &[Identity],
     limits: Limits,
@@ -56,7 +56,7 @@ pub(super) fn plan<'a>(
     stored.sort_by_cached_key(|one| {
         (one.policy.metadata.creation_timestamp.as_ref().map(|time| time.0), one.policy.metadata.name.clone())
     });
-    let local: Vec<&Pod> =
+    let local: Vec<&PodView> =
         pods.iter().copied().filter(|pod| pod.metadata.namespace.as_deref() == Some(namespace)).collect();
     let proxy_peers: BTreeSet<String> = stored.iter().flat_map(|one| plan::proxy_peers(one.policy, proxy)).collect();
     let (mut spent, mut planned) = (Spent::default(), Vec::new());
@@ -150,7 +150,7 @@ mod tests {
 
     /// Plans for two pods. `slices` exist, and belong to the last policy.
     fn planned<'a>(policies: &'a [NetworkPolicy], slices: &[EndpointSlice], limits: Limits) -> Vec<Planned<'a>> {
-        let pods: [Pod; 2] = ["10.0.0.1", "10.0.0.2"].map(|ip| {
+        let pods: [PodView; 2] = ["10.0.0.1", "10.0.0.2"].map(|ip| {
             let pod = json!({ "metadata": { "namespace": "a" }, "status": { "podIPs": [{ "ip": ip }] } });
             serde_json::from_value(pod).expect("pod")
         });

@@ -2,20 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointSlice};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use pintle_api::family::Family;
 use pintle_client::LabelQuery;
 use pintle_client::object::controller_reference;
+use pintle_rules::pod_view::PodView;
 use pintle_rules::policies::{self, Direction, PEER, Party, Peer};
 use pintle_rules::proxy_policies::{ADDRESS_TYPE, ENDPOINT, Identity};
 
-use crate::endpoints::select::{self, Port};
+pub use crate::compat::pods::network_policies::*;
+use crate::endpoints::select::Port;
 use crate::endpointslice::plan::{self as slices, Groups, MANAGED_BY, Parent, Plan};
 use crate::limits;
-use crate::runtime::pods::is_finished;
 
 /// The `managed-by` label of these slices.
 pub const MANAGER: &str = "network-policy-controller.pintle.io";
@@ -38,7 +38,7 @@ impl Named {
     }
 
     /// True if this peer of a policy in namespace `own` selects `pod`, whose namespace has the labels `around`.
-    pub fn selects(&self, own: &str, pod: &Pod, around: Option<&Labels>) -> bool {
+    pub(crate) fn matches(&self, own: &str, pod: &PodView, around: Option<&Labels>) -> bool {
         let here = match &self.namespaces {
             Some(namespaces) => namespaces.matches(around),
             None => pod.metadata.namespace.as_deref() == Some(own),
@@ -47,19 +47,19 @@ impl Named {
     }
 
     /// The value of the label [`PEER`].
-    pub(super) fn id(&self) -> &str {
+    pub(crate) fn id(&self) -> &str {
         &self.id
     }
 
     /// The addresses of those of `pods` that this peer of a policy in namespace `own` selects.
-    pub(super) fn resolve<'p>(
+    pub(crate) fn resolve<'p>(
         &self,
         own: &str,
-        pods: impl Iterator<Item = &'p Pod>,
+        pods: impl Iterator<Item = &'p PodView>,
         around: &BTreeMap<&str, Option<Labels>>,
     ) -> Groups {
-        let labels = |pod: &Pod| around.get(pod.metadata.namespace.as_deref()?)?.as_ref();
-        groups(&self.peer, pods.filter(|pod| self.selects(own, pod, labels(pod))))
+        let labels = |pod: &PodView| around.get(pod.metadata.namespace.as_deref()?)?.as_ref();
+        groups(&self.peer, pods.filter(|pod| self.matches(own, pod, labels(pod))))
     }
 }
 
@@ -96,35 +96,22 @@ fn compile(selector: &LabelSelector) -> LabelQuery {
 }
 
 /// True if the change of a pod may change whose policies name it, or at which address.
-pub fn concerns(old: &Pod, new: &Pod) -> bool {
+pub(crate) fn affects_peers(old: &PodView, new: &PodView) -> bool {
     old.metadata.labels != new.metadata.labels || addresses(old) != addresses(new)
 }
 
 /// The source addresses of the pod's packets. A `hostNetwork` pod has none, because it cannot be told apart from its
 /// node.
-fn addresses(pod: &Pod) -> Vec<&str> {
+fn addresses(pod: &PodView) -> Vec<&str> {
     let on_host = pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true);
-    if on_host || is_finished(pod) {
+    if on_host || pod.is_finished() {
         return Vec::new();
     }
     pod.status.iter().flat_map(|status| status.pod_ips.iter().flatten()).map(|ip| ip.ip.as_str()).collect()
 }
 
-/// Plans the writes that turn the slices `old` into those that `policy` needs by itself, without limits. `around` has
-/// the labels of all namespaces of `pods`.
-pub fn plan<'p>(
-    policy: &NetworkPolicy,
-    named: &[Named],
-    pods: impl Iterator<Item = &'p Pod> + Clone,
-    around: &BTreeMap<&str, Option<Labels>>,
-    old: &[EndpointSlice],
-) -> Plan {
-    let own = policy.metadata.namespace.as_deref().unwrap_or_default();
-    writes(policy, named.iter().map(|named| (named.id(), named.resolve(own, pods.clone(), around))).collect(), old)
-}
-
 /// Plans the writes that leave `policy` with the slices for `found`, the addresses by peer, and with no others.
-pub(super) fn writes(policy: &NetworkPolicy, found: Vec<(&str, Groups)>, old: &[EndpointSlice]) -> Plan {
+pub(crate) fn writes(policy: &NetworkPolicy, found: Vec<(&str, Groups)>, old: &[EndpointSlice]) -> Plan {
     let ids: BTreeSet<&str> = found.iter().map(|(id, _)| *id).collect();
     let mut whole = Plan::default();
     for (id, groups) in found {
@@ -158,7 +145,7 @@ fn parent(policy: &NetworkPolicy, peer: &str) -> Parent {
 }
 
 /// The addresses of `pods`, by the numbers that they give the ports that the policy calls by name.
-fn groups<'p>(peer: &Peer, pods: impl Iterator<Item = &'p Pod>) -> Groups {
+fn groups<'p>(peer: &Peer, pods: impl Iterator<Item = &'p PodView>) -> Groups {
     let mut groups = Groups::new();
     for pod in pods {
         let ports = ports(peer, pod);
@@ -173,12 +160,12 @@ fn groups<'p>(peer: &Peer, pods: impl Iterator<Item = &'p Pod>) -> Groups {
     groups
 }
 
-fn ports(peer: &Peer, pod: &Pod) -> Vec<Port> {
+fn ports(peer: &Peer, pod: &PodView) -> Vec<Port> {
     let found = peer.ports.iter().filter_map(|port| {
         Some(Port {
             name: port.name.clone(),
             protocol: port.protocol.clone(),
-            port: select::named(pod, &port.name, &port.protocol)?,
+            port: pod.named_port(&port.name, &port.protocol)?,
             app_protocol: None,
         })
     });
@@ -207,7 +194,7 @@ mod tests {
         serde_json::from_value(json!({ "metadata": meta, "spec": { "ingress": ingress } })).expect("policy")
     }
 
-    fn pod(namespace: &str, name: &str, ip: &str) -> Pod {
+    fn pod(namespace: &str, name: &str, ip: &str) -> PodView {
         serde_json::from_value(
             json!({ "metadata": { "name": name, "namespace": namespace, "uid": name, "labels": { "app": name } },
             "spec": { "containers": [{ "name": "c", "ports": [{ "name": "web", "containerPort": 8080 }] }] },
@@ -216,8 +203,9 @@ mod tests {
         .expect("pod")
     }
 
-    fn planned(policy: &NetworkPolicy, pods: &[Pod], old: &[EndpointSlice]) -> Plan {
+    fn planned(policy: &NetworkPolicy, pods: &[PodView], old: &[EndpointSlice]) -> Plan {
         let around = ["a", "b"].map(|name| (name, Some(Labels::from([("team".to_owned(), name.to_owned())])))).into();
+        let pods: Vec<_> = pods.iter().map(PodView::to_partial_pod).collect();
         plan(policy, &named(policy), pods.iter(), &around, old)
     }
 
@@ -261,7 +249,7 @@ mod tests {
         on_host.spec.as_mut().expect("spec").host_network = Some(true);
         let everybody = policy(json!([{ "from": [{ "podSelector": {} }] }]));
         assert_eq!(planned(&everybody, &[done.clone(), on_host], &[]), Plan::default());
-        assert!(concerns(&pod("a", "x", "10.0.0.1"), &done));
+        assert!(affects_peers(&pod("a", "x", "10.0.0.1"), &done));
     }
 
     #[test]
@@ -286,7 +274,7 @@ mod tests {
         let mut egress = policy(json!([]));
         egress.spec = serde_json::from_value(spec).expect("spec");
         let mut bare = pod("a", "y", "10.0.0.2");
-        bare.spec.as_mut().expect("spec").containers[0].ports = None;
+        bare.spec.as_mut().expect("spec").containers = Default::default();
         let plan = planned(&egress, &[pod("a", "x", "10.0.0.1"), bare], &[]);
         let ports =
             |slice: &EndpointSlice| slice.ports.iter().flatten().filter_map(|port| port.port).collect::<Vec<_>>();

@@ -16,9 +16,9 @@ pub mod zones;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::Pod;
 use pintle_base::liveness::LivenessClock;
 use pintle_client::{Index, Key};
+use pintle_rules::pod_view::PodView;
 
 use crate::limits;
 use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, Runtime};
@@ -34,7 +34,7 @@ pub struct NodeLifecycle {
 impl NodeLifecycle {
     /// Creates the controllers. A node counts as lost after `grace` without a heartbeat.
     pub fn new(context: &Context, grace: Duration) -> Self {
-        let pods_by_node = Index::new(&context.reflectors.of::<Pod>(), |pod| pod.spec.as_ref()?.node_name.clone());
+        let pods_by_node = Index::new(&context.reflectors.of::<PodView>(), |pod| pod.spec.as_ref()?.node_name.clone());
         let eviction = TaintEviction::new(context, pods_by_node.clone());
         let monitor = NodeMonitor::new(context, grace, pods_by_node, Arc::clone(&eviction.removals));
         Self { monitor, eviction }

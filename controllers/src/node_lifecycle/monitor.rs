@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
-use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod, Taint};
+use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use parking_lot::Mutex;
@@ -25,6 +25,7 @@ use pintle_base::liveness::LivenessClock;
 use pintle_client::json::Lenient;
 use pintle_client::object::reference;
 use pintle_client::{Index, Key, ObjectEvent, Recorder, SharedReflector};
+use pintle_rules::pod_view::PodView;
 use serde_json::json;
 
 use super::plan::{self, Census, Eviction, Memory};
@@ -42,8 +43,8 @@ const CACHE_LAG_RETRY: Duration = Duration::from_secs(1);
 pub(super) struct NodeMonitor {
     pub nodes: SharedReflector<Node>,
     pub leases: SharedReflector<Lease>,
-    pub pods: SharedReflector<Pod>,
-    pods_by_node: Index<Pod>,
+    pub pods: SharedReflector<PodView>,
+    pods_by_node: Index<PodView>,
     pub pod_writer: PodWriter<MarkNotReady>,
     removals: Arc<PendingRemovals>,
     grace: Duration,
@@ -58,8 +59,13 @@ pub(super) struct NodeMonitor {
 
 impl NodeMonitor {
     /// Creates the controller. A node counts as lost after `grace` without a heartbeat.
-    pub fn new(context: &Context, grace: Duration, pods_by_node: Index<Pod>, removals: Arc<PendingRemovals>) -> Self {
-        let pods: SharedReflector<Pod> = context.reflectors.of();
+    pub fn new(
+        context: &Context,
+        grace: Duration,
+        pods_by_node: Index<PodView>,
+        removals: Arc<PendingRemovals>,
+    ) -> Self {
+        let pods: SharedReflector<PodView> = context.reflectors.of();
         let recorder = context.recorder("node-controller");
         Self {
             nodes: context.reflectors.of(),
@@ -95,7 +101,7 @@ impl Controller for NodeMonitor {
         let sink = intake.clone();
         self.pods.on_event(move |event| {
             if let ObjectEvent::Added(pod) = event
-                && crate::endpoints::select::is_ready(pod)
+                && pod.is_ready()
                 && let Some(name) = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref())
             {
                 sink.add(Key::cluster(name));
@@ -150,7 +156,7 @@ impl Controller for NodeMonitor {
 
         let is_lost = self.memory.lock().record_silence(&key.name, is_silent);
         let mut pods = if is_lost { self.pods_by_node.get(&key.name) } else { Vec::new() };
-        pods.retain(|pod| crate::endpoints::select::is_ready(pod));
+        pods.retain(|pod| pod.is_ready());
         self.pod_writer.set(&key.name, &pods, lead);
         let deadline = (!is_silent).then(|| self.liveness.delay(grace - silence));
 

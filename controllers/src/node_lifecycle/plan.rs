@@ -12,11 +12,13 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::LeaseSpec;
-use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod, Taint, Toleration};
+use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use pintle_base::clock::Instant;
+use pintle_rules::pod_view::PodView;
 
+pub use crate::compat::pods::node_lifecycle::*;
 use crate::limits;
 
 pub const NOT_READY: &str = "node.kubernetes.io/not-ready";
@@ -196,8 +198,8 @@ pub enum Stay {
 }
 
 /// How long `pod` may stay on a node with `taints`.
-pub fn stay(pod: &Pod, taints: &[Taint]) -> Stay {
-    let tolerations: &[Toleration] = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
+pub(crate) fn tolerated_stay(pod: &PodView, taints: &[Taint]) -> Stay {
+    let tolerations: &[Toleration] = pod.spec.as_ref().map_or(&[], |spec| &spec.tolerations);
     let mut shortest: Option<Duration> = None;
     for taint in taints.iter().filter(|taint| taint.effect == NO_EXECUTE) {
         // The first match counts, as upstream. One without a time tolerates forever.
@@ -381,18 +383,18 @@ mod tests {
             time_added: Some(Time(at(100))),
             value: None,
         };
-        let pod = |tolerations: serde_json::Value| -> Pod {
+        let pod = |tolerations: serde_json::Value| -> PodView {
             serde_json::from_value(
                 json!({"metadata": {"name": "p"}, "spec": {"containers": [], "tolerations": tolerations}}),
             )
             .expect("pod")
         };
         let taints = [taint];
-        assert_eq!(stay(&pod(json!([])), &taints), Stay::For(Duration::ZERO));
+        assert_eq!(tolerated_stay(&pod(json!([])), &taints), Stay::For(Duration::ZERO));
         let some = json!([{"key": UNREACHABLE, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 30}]);
-        assert_eq!(stay(&pod(some), &taints), Stay::For(Duration::from_secs(30)));
-        assert_eq!(stay(&pod(json!([{"operator": "Exists"}])), &taints), Stay::Forever);
-        assert_eq!(stay(&pod(json!([])), &[]), Stay::Forever);
+        assert_eq!(tolerated_stay(&pod(some), &taints), Stay::For(Duration::from_secs(30)));
+        assert_eq!(tolerated_stay(&pod(json!([{"operator": "Exists"}])), &taints), Stay::Forever);
+        assert_eq!(tolerated_stay(&pod(json!([])), &[]), Stay::Forever);
     }
 
     #[test]
@@ -497,7 +499,7 @@ mod tests {
         let briefly = json!({"operator": "Exists", "effect": NO_EXECUTE, "tolerationSeconds": 2});
         let stay_with = |tolerations: serde_json::Value| {
             let pod = json!({"spec": {"containers": [], "tolerations": tolerations}});
-            stay(&serde_json::from_value(pod).expect("pod"), &taints)
+            tolerated_stay(&serde_json::from_value(pod).expect("pod"), &taints)
         };
 
         assert_eq!(stay_with(json!([forever, briefly])), Stay::Forever);

@@ -9,13 +9,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use parking_lot::Mutex;
 use pintle_base::error::Chain;
 use pintle_client::object::{reference, time_now};
 use pintle_client::{Key, Recorder, SharedReflector};
+use pintle_rules::pod_view::PodView;
 use pintle_rules::withdrawal::Withdrawal;
 use serde_json::json;
 
@@ -30,7 +30,7 @@ pub(super) trait PodWrite: Send + Sync + 'static {
 
     fn write(
         &self,
-        pod: &Pod,
+        pod: &PodView,
         recorder: &Recorder,
         lead: &Lead,
     ) -> impl Future<Output = Result<(), ReconcileError>> + Send;
@@ -47,7 +47,7 @@ struct Action {
 #[derive(Clone)]
 pub(super) struct PodWriter<W> {
     operation: W,
-    pods: SharedReflector<Pod>,
+    pods: SharedReflector<PodView>,
     /// By node, then by pod.
     pending: Arc<Mutex<BTreeMap<String, BTreeMap<Key, Action>>>>,
     intake: Arc<OnceLock<Intake>>,
@@ -55,12 +55,12 @@ pub(super) struct PodWriter<W> {
 }
 
 impl<W: PodWrite> PodWriter<W> {
-    pub fn new(operation: W, pods: SharedReflector<Pod>, recorder: Recorder) -> Self {
+    pub fn new(operation: W, pods: SharedReflector<PodView>, recorder: Recorder) -> Self {
         Self { operation, pods, pending: Arc::default(), intake: Arc::default(), recorder }
     }
 
     /// Replaces the pending actions on the pods of `node`. One that was pending already keeps its backoff.
-    pub fn set(&self, node: &str, pods: &[Arc<Pod>], lead: &Lead) {
+    pub fn set(&self, node: &str, pods: &[Arc<PodView>], lead: &Lead) {
         let actions: BTreeMap<Key, Action> = pods
             .iter()
             .map(|pod| (Key::of(&pod.metadata), Action { term: lead.term, uid: pod.metadata.uid.clone() }))
@@ -97,7 +97,7 @@ impl<W: PodWrite> PodWriter<W> {
         }
     }
 
-    fn record_failure(&self, pod: &Pod, error: &ReconcileError) {
+    fn record_failure(&self, pod: &PodView, error: &ReconcileError) {
         let text = match error {
             _ if error.is_conflict() => return,
             ReconcileError::Api { what, source } => format!("Cannot {what}, will retry: {}", message(source)),
@@ -144,8 +144,8 @@ impl PodWrite for MarkNotReady {
     const QUEUE: &'static str = "node-lifecycle-pods";
     const FAILURE: &'static str = "FailedMarkNotReady";
 
-    async fn write(&self, pod: &Pod, recorder: &Recorder, lead: &Lead) -> Result<(), ReconcileError> {
-        if !crate::endpoints::select::is_ready(pod) {
+    async fn write(&self, pod: &PodView, recorder: &Recorder, lead: &Lead) -> Result<(), ReconcileError> {
+        if !pod.is_ready() {
             return Ok(());
         }
 
@@ -153,7 +153,7 @@ impl PodWrite for MarkNotReady {
         let reason = Withdrawal::NodeSilent.reason();
         let condition = json!({"type": "Ready", "status": "False", "reason": reason, "lastTransitionTime": time_now()});
         let patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": {"conditions": [condition]}});
-        let pods: Api<Pod> = Api::namespaced(lead.client.clone(), &key.namespace);
+        let pods: Api<PodView> = Api::namespaced(lead.client.clone(), &key.namespace);
         match pods.patch_status(&key.name, &PatchParams::default(), &Patch::Strategic(patch)).await {
             Ok(_) => recorder.warning(reference(pod), "NodeNotReady", "Node is not ready"),
             Err(error) if is_not_found(&error) => (),
@@ -170,7 +170,7 @@ impl PodWrite for Evict {
     const QUEUE: &'static str = "taint-eviction-pods";
     const FAILURE: &'static str = "FailedEviction";
 
-    async fn write(&self, pod: &Pod, recorder: &Recorder, lead: &Lead) -> Result<(), ReconcileError> {
+    async fn write(&self, pod: &PodView, recorder: &Recorder, lead: &Lead) -> Result<(), ReconcileError> {
         let key = Key::of(&pod.metadata);
         recorder.normal(reference(pod), "TaintManagerEviction", format!("Marking for deletion Pod {key}"));
         evict(pod, "DeletionByTaintManager", "Taint manager: deleting due to NoExecute taint", lead).await

@@ -6,12 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
+use k8s_openapi::api::core::v1::{Node, Taint, Toleration};
 use kube::ResourceExt;
 use parking_lot::Mutex;
 use pintle_base::liveness::LivenessClock;
 use pintle_client::object::reference;
 use pintle_client::{Index, Key, ObjectEvent, Recorder, SharedReflector};
+use pintle_rules::pod_view::PodView;
 use serde_json::json;
 
 use super::countdowns::{Countdowns, Progress};
@@ -24,8 +25,8 @@ const CHECKPOINT: &str = "pintle.io/toleration-timers";
 
 pub(super) struct TaintEviction {
     nodes: SharedReflector<Node>,
-    pods: SharedReflector<Pod>,
-    pods_by_node: Index<Pod>,
+    pods: SharedReflector<PodView>,
+    pods_by_node: Index<PodView>,
     pub pod_writer: PodWriter<Evict>,
     /// By the pod's uid.
     countdowns: Countdowns,
@@ -59,7 +60,7 @@ impl PendingRemovals {
 }
 
 impl TaintEviction {
-    pub fn new(context: &Context, pods_by_node: Index<Pod>) -> Self {
+    pub fn new(context: &Context, pods_by_node: Index<PodView>) -> Self {
         let recorder = context.recorder("taint-eviction-controller");
         Self {
             nodes: context.reflectors.of(),
@@ -100,10 +101,10 @@ impl TaintEviction {
     }
 
     /// Runs a timer for each pod that does not tolerate `taints` forever.
-    fn update_timers(&self, node: &Node, pods: &[Arc<Pod>], taints: &[Taint]) -> Progress {
+    fn update_timers(&self, node: &Node, pods: &[Arc<PodView>], taints: &[Taint]) -> Progress {
         let mut limited = BTreeMap::new();
         for pod in pods {
-            if let Stay::For(limit) = plan::stay(pod, taints) {
+            if let Stay::For(limit) = plan::tolerated_stay(pod, taints) {
                 limited.insert(uid_of(pod).to_owned(), limit);
             }
         }
@@ -189,19 +190,19 @@ fn key_if_affected(node: &Node) -> Option<Key> {
 }
 
 /// The node of a scheduled pod, and what decides whether it is evicted from there.
-fn tolerance(pod: &Pod) -> Option<(&str, Option<&Vec<Toleration>>, bool)> {
+fn tolerance(pod: &PodView) -> Option<(&str, &[Toleration], bool)> {
     let spec = pod.spec.as_ref()?;
-    Some((spec.node_name.as_deref()?, spec.tolerations.as_ref(), is_evicted(pod)))
+    Some((spec.node_name.as_deref()?, &spec.tolerations, is_evicted(pod)))
 }
 
 /// A pod that was merely deleted still gets the condition, on which a Job's failure policy may depend.
-fn is_evicted(pod: &Pod) -> bool {
+fn is_evicted(pod: &PodView) -> bool {
     let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
     pod.metadata.deletion_timestamp.is_some()
         && conditions.any(|condition| condition.type_ == "DisruptionTarget" && condition.status == "True")
 }
 
-fn uid_of(pod: &Pod) -> &str {
+fn uid_of(pod: &PodView) -> &str {
     pod.metadata.uid.as_deref().unwrap_or_default()
 }
 
@@ -222,7 +223,7 @@ mod tests {
 
         for (between, writes) in [(tainted.clone(), 0), (json!([]), 1)] {
             let context = fake_api::context();
-            let by_node = Index::new(&context.reflectors.of::<Pod>(), |_: &Pod| Some("n".to_owned()));
+            let by_node = Index::new(&context.reflectors.of::<PodView>(), |_: &PodView| Some("n".to_owned()));
             let controller = TaintEviction::new(&context, by_node);
             controller.track_gaps();
             controller.pods.apply(from_value(pod.clone()).expect("a pod"));

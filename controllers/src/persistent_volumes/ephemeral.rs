@@ -3,14 +3,14 @@
 
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Volume};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Volume};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
 use kube::api::PostParams;
 use pintle_base::error::Chain;
 use pintle_client::object::controller_reference;
 use pintle_client::{Key, Recorder, SharedReflector};
-use pintle_rules::claims::{claim_of, is_made_for};
+use pintle_rules::pod_view::PodView;
 
 use super::plan::PendingEvent;
 use super::record;
@@ -19,7 +19,7 @@ use crate::runtime::{
 };
 
 pub struct EphemeralClaims {
-    pods: SharedReflector<Pod>,
+    pods: SharedReflector<PodView>,
     claims: SharedReflector<PersistentVolumeClaim>,
     recorder: Recorder,
 }
@@ -30,7 +30,7 @@ impl EphemeralClaims {
         Self { pods: reflectors.of(), claims: reflectors.of(), recorder: context.recorder("ephemeral_volume") }
     }
 
-    async fn make(&self, pod: &Pod, volume: &Volume, lead: &Lead) -> Result<(), ReconcileError> {
+    async fn make(&self, pod: &PodView, volume: &Volume, lead: &Lead) -> Result<(), ReconcileError> {
         let Some(claim) = claim(pod, volume) else { return Ok(()) };
         let key = Key::of(&claim.metadata);
         let stored: Api<PersistentVolumeClaim> = Api::namespaced(lead.client.clone(), &key.namespace);
@@ -46,7 +46,7 @@ impl EphemeralClaims {
                 Err(error) => return Err(api(format!("create claim {key}"))(error)),
             },
         };
-        if !is_made_for(&known, pod) {
+        if !pod.controls(&known.metadata) {
             let name = pod.metadata.name.as_deref().unwrap_or_default();
             let text = format!("PVC {key} was not created for pod {}/{name} (pod is not owner)", key.namespace);
             return Err(ReconcileError::Invalid(text));
@@ -56,11 +56,11 @@ impl EphemeralClaims {
 }
 
 /// The PVC for a volume of `pod`, if the volume has a template.
-fn claim(pod: &Pod, volume: &Volume) -> Option<PersistentVolumeClaim> {
+fn claim(pod: &PodView, volume: &Volume) -> Option<PersistentVolumeClaim> {
     let template = volume.ephemeral.as_ref()?.volume_claim_template.as_ref()?;
     let meta = template.metadata.clone().unwrap_or_default();
     let metadata = ObjectMeta {
-        name: claim_of(pod, volume),
+        name: pod.claim_of(volume),
         namespace: pod.metadata.namespace.clone(),
         labels: meta.labels,
         annotations: meta.annotations,
@@ -70,9 +70,8 @@ fn claim(pod: &Pod, volume: &Volume) -> Option<PersistentVolumeClaim> {
     Some(PersistentVolumeClaim { metadata, spec: Some(template.spec.clone()), status: None })
 }
 
-fn templates(pod: &Pod) -> impl Iterator<Item = &Volume> {
-    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    volumes.filter(|volume| volume.ephemeral.is_some())
+fn templates(pod: &PodView) -> impl Iterator<Item = &Volume> {
+    pod.volumes().iter().filter(|volume| volume.ephemeral.is_some())
 }
 
 impl Controller for EphemeralClaims {
@@ -81,7 +80,7 @@ impl Controller for EphemeralClaims {
     const RETRY_LONGEST: Duration = crate::limits::RETRY_AWAITED;
 
     fn watch(&self, intake: &Intake) {
-        let keys = |pod: &Pod| templates(pod).next().map(|_| Key::of(&pod.metadata));
+        let keys = |pod: &PodView| templates(pod).next().map(|_| Key::of(&pod.metadata));
         intake.mapped(&self.pods, keys);
         // A PVC that is deleted by hand is created again.
         intake.mapped(&self.claims, |claim| {
@@ -119,13 +118,13 @@ mod tests {
         let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"accessModes": ["ReadWriteOnce"]}});
         let volumes = json!([{"name": "scratch", "ephemeral": {"volumeClaimTemplate": template}}, {"name": "other", "emptyDir": {}}]);
         let pod = json!({"metadata": {"namespace": "a", "name": "p", "uid": "u"}, "spec": {"containers": [], "volumes": volumes}});
-        let pod: Pod = serde_json::from_value(pod).expect("a pod");
+        let pod: PodView = serde_json::from_value(pod).expect("a pod");
         let made: Vec<_> = templates(&pod).filter_map(|volume| claim(&pod, volume)).collect();
         assert_eq!(made.len(), 1);
         assert_eq!(Key::of(&made[0].metadata), Key::new("a", "p-scratch"));
-        assert!(is_made_for(&made[0], &pod) && made[0].metadata.labels.is_some());
-        let other: Pod = serde_json::from_value(json!({"metadata": {"uid": "other"}})).expect("a pod");
-        assert!(!is_made_for(&made[0], &other));
+        assert!(pod.controls(&made[0].metadata) && made[0].metadata.labels.is_some());
+        let other: PodView = serde_json::from_value(json!({"metadata": {"uid": "other"}})).expect("a pod");
+        assert!(!other.controls(&made[0].metadata));
     }
 
     #[tokio::test]

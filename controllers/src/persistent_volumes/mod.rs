@@ -15,7 +15,7 @@ mod tests;
 
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
@@ -24,9 +24,8 @@ use pintle_api::quantity::Quantity;
 use pintle_client::object::reference;
 use pintle_client::reflector::Reflected;
 use pintle_client::{Index, Key, Recorder, SharedReflector};
-use pintle_rules::claims::{
-    self, BIND_COMPLETED, BOUND_BY_CONTROLLER, PROVISIONER, claims_of, class_of_claim, class_of_volume,
-};
+use pintle_rules::claims::{self, BIND_COMPLETED, BOUND_BY_CONTROLLER, PROVISIONER, class_of_claim, class_of_volume};
+use pintle_rules::pod_view::PodView;
 use serde_json::{Value, json};
 
 use self::plan::{ClaimStep, PendingEvent, Scene, VolumeStep};
@@ -44,7 +43,7 @@ pub struct Claims {
     claims: SharedReflector<PersistentVolumeClaim>,
     volumes: SharedReflector<PersistentVolume>,
     classes: SharedReflector<StorageClass>,
-    pods: SharedReflector<Pod>,
+    pods: SharedReflector<PodView>,
     recorder: Recorder,
 }
 
@@ -61,7 +60,7 @@ impl Claims {
         let key = Key::of(&claim.metadata);
         let waiting = self.pods.in_namespace(&key.namespace).into_iter();
         let waiting =
-            waiting.filter(|pod| pods::is_active(pod) && node_of(pod).is_none() && claims_of(pod).contains_key(&key));
+            waiting.filter(|pod| pod.is_active() && node_of(pod).is_none() && pod.claims().contains_key(&key));
         let consumers: Vec<String> = waiting.filter_map(|pod| pod.metadata.name.clone()).collect();
         plan::claim(&Scene {
             claim,
@@ -77,7 +76,7 @@ impl Claims {
     }
 }
 
-fn node_of(pod: &Pod) -> Option<&str> {
+fn node_of(pod: &PodView) -> Option<&str> {
     pod.spec.as_ref()?.node_name.as_deref().filter(|name| !name.is_empty())
 }
 

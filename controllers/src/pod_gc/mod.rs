@@ -13,7 +13,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use futures::StreamExt;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams};
 use parking_lot::Mutex;
@@ -24,11 +24,12 @@ use pintle_client::failures::Failure;
 use pintle_client::json::Lenient;
 use pintle_client::object::{reference, time_now};
 use pintle_client::{Key, Recorder, SharedReflector, progress};
+use pintle_rules::pod_view::PodView;
 use serde_json::json;
 
 use crate::limits;
 use crate::runtime::{
-    Context, Lead, ReconcileError, api, delete_same, is_conflict, is_not_found, isolate, path_segment, pods,
+    Context, Lead, ReconcileError, api, delete_same, is_conflict, is_not_found, isolate, path_segment,
 };
 use plan::Quarantine;
 
@@ -37,7 +38,7 @@ const ORPHANED: &str = "PodGC: node no longer exists";
 
 pub struct PodGc {
     nodes: SharedReflector<Node>,
-    pods: SharedReflector<Pod>,
+    pods: SharedReflector<PodView>,
     /// The quarantine that the next term begins with.
     standby: Arc<Mutex<Quarantine>>,
     recorder: Recorder,
@@ -91,19 +92,19 @@ impl PodGc {
     }
 
     /// The pods to delete, each with the message of its `DisruptionTarget` condition.
-    fn select(&self, all: &[Arc<Pod>], gone: &BTreeSet<String>) -> Vec<(Arc<Pod>, Option<&'static str>)> {
+    fn select(&self, all: &[Arc<PodView>], gone: &BTreeSet<String>) -> Vec<(Arc<PodView>, Option<&'static str>)> {
         let mut work = Vec::new();
         for pod in all {
             let is_out_of_service = |name: &str| self.node(name).is_some_and(|node| plan::is_out_of_service(&node));
-            let node = plan::node_of(pod);
+            let node = pod.node();
             let is_stranded = pod.metadata.deletion_timestamp.is_some() && node.is_some_and(is_out_of_service);
             if node.is_some_and(|node| gone.contains(node)) {
                 work.push((Arc::clone(pod), Some(ORPHANED)));
-            } else if is_stranded || plan::ends_unscheduled(pod) {
+            } else if is_stranded || plan::is_terminating_unscheduled(pod) {
                 work.push((Arc::clone(pod), None));
             }
         }
-        work.extend(plan::surplus(all.to_vec(), limits::ENDED_PODS).into_iter().map(|pod| (pod, None)));
+        work.extend(plan::over_threshold(all.to_vec(), limits::ENDED_PODS).into_iter().map(|pod| (pod, None)));
         work
     }
 
@@ -114,7 +115,7 @@ impl PodGc {
     /// Nodes that pods name, that were missed for the quarantine, and that the API does not know.
     async fn gone_nodes(
         &self,
-        all: &[Arc<Pod>],
+        all: &[Arc<PodView>],
         quarantine: &mut Quarantine,
         now: Instant,
         lead: &Lead,
@@ -138,7 +139,7 @@ impl PodGc {
 /// Keeps `quarantine` up to date, whether or not this server leads. Does not return.
 async fn time_missing_nodes(
     nodes: SharedReflector<Node>,
-    pods: SharedReflector<Pod>,
+    pods: SharedReflector<PodView>,
     quarantine: Arc<Mutex<Quarantine>>,
 ) {
     let mut ticker = clock::ticker(limits::POD_GC_PERIOD);
@@ -152,12 +153,12 @@ async fn time_missing_nodes(
 }
 
 /// The nodes that pods name and that are not in the cache.
-fn missing_nodes(nodes: &SharedReflector<Node>, pods: &[Arc<Pod>]) -> BTreeSet<String> {
-    let named: HashSet<&str> = pods.iter().filter_map(|pod| plan::node_of(pod)).collect();
+fn missing_nodes(nodes: &SharedReflector<Node>, pods: &[Arc<PodView>]) -> BTreeSet<String> {
+    let named: HashSet<&str> = pods.iter().filter_map(|pod| pod.node()).collect();
     named.into_iter().filter(|name| nodes.get(&Key::cluster(*name)).is_none()).map(str::to_owned).collect()
 }
 
-async fn remove(pod: &Pod, why: Option<&str>, recorder: &Recorder, lead: &Lead) {
+async fn remove(pod: &PodView, why: Option<&str>, recorder: &Recorder, lead: &Lead) {
     let key = Key::of(&pod.metadata);
     match settle(pod, &key, why, lead).await {
         Ok(()) => tracing::info!(pod = %key, why, "pod collected"),
@@ -170,10 +171,10 @@ async fn remove(pod: &Pod, why: Option<&str>, recorder: &Recorder, lead: &Lead) 
 
 /// Marks the pod as Failed, and deletes it without a grace period. With `why`, it also gets the condition
 /// `DisruptionTarget`, for pod failure policies.
-async fn settle(pod: &Pod, key: &Key, why: Option<&str>, lead: &Lead) -> Result<(), ReconcileError> {
-    let stored: Api<Lenient<Pod>> = Api::namespaced(lead.client.clone(), &key.namespace);
+async fn settle(pod: &PodView, key: &Key, why: Option<&str>, lead: &Lead) -> Result<(), ReconcileError> {
+    let stored: Api<Lenient<PodView>> = Api::namespaced(lead.client.clone(), &key.namespace);
     // A Job holds its pod by a finalizer until the pod has finished, and no agent will finish this one.
-    if !pods::is_finished(pod) {
+    if !pod.is_finished() {
         let generation = pod.metadata.generation;
         let status = json!({"phase": "Failed", "observedGeneration": generation});
         let mut patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": status});

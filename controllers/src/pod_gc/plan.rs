@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::Node;
 use pintle_base::clock::Instant;
+use pintle_rules::pod_view::PodView;
 
+pub use crate::compat::pods::pod_gc::*;
 use crate::limits;
-use crate::runtime::pods;
 
 /// The taint by which an administrator declares that a node is shut down and will not come back as it was.
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
@@ -35,14 +36,9 @@ impl Quarantine {
     }
 }
 
-/// The node of a pod; none if it never had one.
-pub fn node_of(pod: &Pod) -> Option<&str> {
-    pod.spec.as_ref()?.node_name.as_deref().filter(|name| !name.is_empty())
-}
-
 /// True if the pod is being deleted and has no node whose agent could confirm it.
-pub fn ends_unscheduled(pod: &Pod) -> bool {
-    pod.metadata.deletion_timestamp.is_some() && node_of(pod).is_none()
+pub(crate) fn is_terminating_unscheduled(pod: &PodView) -> bool {
+    pod.metadata.deletion_timestamp.is_some() && pod.node().is_none()
 }
 
 /// True if `node` is neither ready nor expected to come back with its pods.
@@ -52,11 +48,11 @@ pub fn is_out_of_service(node: &Node) -> bool {
 }
 
 /// The terminated pods beyond the threshold `keep`: evicted ones first, then the oldest.
-pub fn surplus(mut ended: Vec<Arc<Pod>>, keep: usize) -> Vec<Arc<Pod>> {
-    ended.retain(|pod| pods::is_finished(pod));
+pub(crate) fn over_threshold(mut ended: Vec<Arc<PodView>>, keep: usize) -> Vec<Arc<PodView>> {
+    ended.retain(|pod| pod.is_finished());
     let over = ended.len().saturating_sub(keep);
-    let evicted = |pod: &Pod| pod.status.as_ref().and_then(|status| status.reason.as_deref()) == Some("Evicted");
-    let created = |pod: &Pod| pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
+    let evicted = |pod: &PodView| pod.status.as_ref().and_then(|status| status.reason.as_deref()) == Some("Evicted");
+    let created = |pod: &PodView| pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
     ended.sort_by_cached_key(|pod| (!evicted(pod), created(pod), pod.metadata.name.clone()));
     ended.truncate(over);
     ended
@@ -84,7 +80,7 @@ mod tests {
         assert_eq!(step(&["a", "b"], 119), "a,b");
     }
 
-    fn pod(name: &str, phase: &str, day: u8, reason: &str) -> Arc<Pod> {
+    fn pod(name: &str, phase: &str, day: u8, reason: &str) -> Arc<PodView> {
         let metadata = json!({"name": name, "creationTimestamp": format!("2026-01-{day:02}T00:00:00Z")});
         let value = json!({"metadata": metadata, "status": {"phase": phase, "reason": reason}});
         Arc::new(serde_json::from_value(value).expect("pod"))
@@ -99,7 +95,7 @@ mod tests {
             pod("evicted", "Failed", 9, "Evicted"),
         ];
         let names = |keep| {
-            let list = surplus(pods.clone(), keep);
+            let list = over_threshold(pods.clone(), keep);
             list.iter().filter_map(|pod| pod.metadata.name.clone()).collect::<Vec<_>>().join(",")
         };
         assert_eq!([3, 2, 1, 0].map(names), ["", "evicted", "evicted,old", "evicted,old,young"]);

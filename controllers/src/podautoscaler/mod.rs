@@ -19,7 +19,6 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
-use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use parking_lot::Mutex;
@@ -27,6 +26,7 @@ use pintle_api::selector::Labels;
 use pintle_base::clock;
 use pintle_client::object::{reference, time_now};
 use pintle_client::{Key, ObjectEvent, Recorder, SharedReflector};
+use pintle_rules::pod_view::PodView;
 use serde_json::json;
 
 use crate::limits;
@@ -44,7 +44,7 @@ const CACHE_POLL: Duration = Duration::from_millis(200);
 
 pub struct Autoscalers {
     autoscalers: SharedReflector<HorizontalPodAutoscaler>,
-    pods: SharedReflector<Pod>,
+    pods: SharedReflector<PodView>,
     memory: Mutex<HashMap<Key, Memory>>,
     written: Written,
     recorder: Recorder,
@@ -74,7 +74,7 @@ impl Autoscalers {
     }
 
     /// The pods that `selector` names, if no other autoscaler counts any of them too.
-    fn own_pods(&self, key: &Key, selector: &str, report: &mut Report) -> Result<(Labels, Vec<Arc<Pod>>), String> {
+    fn own_pods(&self, key: &Key, selector: &str, report: &mut Report) -> Result<(Labels, Vec<Arc<PodView>>), String> {
         let mut refuse = |event, message: String, condition: Option<&str>| {
             let reason = if event == "AmbiguousSelector" { event } else { "InvalidSelector" };
             report.warn(event, message.clone());
@@ -266,7 +266,7 @@ async fn in_time<T>(request: impl Future<Output = Result<T, String>>) -> Result<
     result.unwrap_or_else(|_| Err(format!("no response within {} s", limits::AUTOSCALER_REQUEST_TIMEOUT.as_secs())))
 }
 
-fn selects(selector: &Labels, pod: &Pod) -> bool {
+fn selects(selector: &Labels, pod: &PodView) -> bool {
     let labels = pod.metadata.labels.as_ref();
     selector.holds_for(|key| labels.and_then(|labels| labels.get(key)).map(String::as_str))
 }

@@ -13,10 +13,10 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::ReplicaSet;
-use k8s_openapi::api::core::v1::Pod;
 use kube::Resource;
 use pintle_client::object::controller_of;
 use pintle_client::{Index, Key};
+use pintle_rules::pod_view::PodView;
 
 pub use kind::{Counts, Kind, ReplicaSets, Replicated, ReplicationControllers};
 
@@ -47,7 +47,7 @@ impl<T: Kind> Replicas<T> {
 
     /// The pods of `owner` and of its siblings under one Deployment. Scale-down prefers nodes that have many of them.
     /// As upstream, an owner without a controller has none.
-    fn related(&self, owner: &T::Object) -> Vec<Arc<Pod>> {
+    fn related(&self, owner: &T::Object) -> Vec<Arc<PodView>> {
         let siblings = self.siblings.as_ref().zip(controller_of(owner.meta()));
         match siblings {
             None => Vec::new(),

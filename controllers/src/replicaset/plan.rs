@@ -4,24 +4,24 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
+use pintle_rules::pod_view::PodView;
 
 use super::kind::{Counts, Replicated};
 use crate::limits;
-use crate::runtime::pods::{self, Ranked};
+use crate::runtime::pods::{self, DeletionCandidate};
 
 /// The action of one reconcile on the number of pods.
 #[derive(Debug)]
 pub(super) enum Step {
     Nothing,
     Create(usize),
-    Delete(Vec<Arc<Pod>>),
+    Delete(Vec<Arc<PodView>>),
 }
 
 /// Compares `wanted` with the active pods of `own`. `related` are all pods of the same application, for the choice of
 /// nodes to take pods from.
-pub(super) fn scale(wanted: i32, own: &[Arc<Pod>], related: &[Arc<Pod>], now: Timestamp) -> Step {
-    let active: Vec<&Arc<Pod>> = own.iter().filter(|pod| pods::is_active(pod)).collect();
+pub(super) fn scale(wanted: i32, own: &[Arc<PodView>], related: &[Arc<PodView>], now: Timestamp) -> Step {
+    let active: Vec<&Arc<PodView>> = own.iter().filter(|pod| pod.is_active()).collect();
     let wanted = usize::try_from(wanted).unwrap_or(0);
     match active.len() {
         have if have < wanted => Step::Create((wanted - have).min(limits::POD_BURST)),
@@ -30,38 +30,39 @@ pub(super) fn scale(wanted: i32, own: &[Arc<Pod>], related: &[Arc<Pod>], now: Ti
     }
 }
 
-fn choose(active: Vec<&Arc<Pod>>, count: usize, related: &[Arc<Pod>], now: Timestamp) -> Vec<Arc<Pod>> {
+fn choose(active: Vec<&Arc<PodView>>, count: usize, related: &[Arc<PodView>], now: Timestamp) -> Vec<Arc<PodView>> {
     if count == active.len() {
         return active.into_iter().cloned().collect();
     }
     let mut on_node: HashMap<&str, usize> = HashMap::new();
-    for pod in related.iter().filter(|pod| pods::is_active(pod)) {
+    for pod in related.iter().filter(|pod| pod.is_active()) {
         *on_node.entry(node(pod)).or_default() += 1;
     }
-    let mut ranked: Vec<(Ranked<'_>, &Arc<Pod>)> = active
+    let mut ranked: Vec<(DeletionCandidate<'_>, &Arc<PodView>)> = active
         .into_iter()
-        .map(|pod| (Ranked { pod, neighbours: on_node.get(node(pod)).copied().unwrap_or(0) }, pod))
+        .map(|pod| (DeletionCandidate { pod, neighbours: on_node.get(node(pod)).copied().unwrap_or(0) }, pod))
         .collect();
-    ranked.sort_by(|(a, _), (b, _)| pods::deletion_order(a, b, now));
+    ranked.sort_by(|(a, _), (b, _)| pods::compare_for_deletion(a, b, now));
     ranked.into_iter().take(count).map(|(_, pod)| Arc::clone(pod)).collect()
 }
 
-fn node(pod: &Pod) -> &str {
+fn node(pod: &PodView) -> &str {
     pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default()
 }
 
 /// Counts the pods of `owner` for its status.
-pub(super) fn count<R: Replicated>(owner: &R, own: &[Arc<Pod>], now: Timestamp) -> Counts {
+pub(super) fn count<R: Replicated>(owner: &R, own: &[Arc<PodView>], now: Timestamp) -> Counts {
     let labels = owner.template().and_then(|template| template.metadata.as_ref()?.labels.clone()).unwrap_or_default();
-    let of =
-        |holds: &dyn Fn(&Pod) -> bool| i32::try_from(own.iter().filter(|pod| holds(pod)).count()).unwrap_or(i32::MAX);
-    let carries = |pod: &Pod| has_all(pod.metadata.labels.as_ref(), &labels);
+    let of = |holds: &dyn Fn(&PodView) -> bool| {
+        i32::try_from(own.iter().filter(|pod| holds(pod)).count()).unwrap_or(i32::MAX)
+    };
+    let carries = |pod: &PodView| has_all(pod.metadata.labels.as_ref(), &labels);
     Counts {
-        replicas: of(&pods::is_active),
-        fully_labeled: of(&|pod| pods::is_active(pod) && carries(pod)),
-        ready: of(&|pod| pods::is_active(pod) && pods::is_ready(pod)),
-        available: of(&|pod| pods::is_active(pod) && pods::is_available(pod, owner.min_ready_seconds(), now)),
-        terminating: of(&|pod| !pods::is_finished(pod) && pod.metadata.deletion_timestamp.is_some()),
+        replicas: of(&PodView::is_active),
+        fully_labeled: of(&|pod| pod.is_active() && carries(pod)),
+        ready: of(&|pod| pod.is_active() && pod.is_ready()),
+        available: of(&|pod| pod.is_active() && pods::has_been_ready_for(pod, owner.min_ready_seconds(), now)),
+        terminating: of(&|pod| !pod.is_finished() && pod.metadata.deletion_timestamp.is_some()),
     }
 }
 
@@ -77,7 +78,7 @@ mod tests {
     use serde_json::json;
 
     /// Pods as words: name, `@node`, and flags `P`ending, `F`ailed, `R`eady, `D`eleting.
-    fn pods_of(text: &str) -> Vec<Arc<Pod>> {
+    fn pods_of(text: &str) -> Vec<Arc<PodView>> {
         text.split_whitespace()
             .map(|word| {
                 let (name, rest) = word.split_once('@').unwrap_or((word, ":R"));

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::ReplicaSet;
-use k8s_openapi::api::core::v1::Pod;
 use kube::client::Body;
 use parking_lot::Mutex;
 use pintle_client::{Clients, Key};
+use pintle_rules::pod_view::PodView;
 use serde_json::{Value, json};
 
 use super::*;
@@ -50,7 +50,7 @@ impl Server {
                 self.log.push(format!("delete {name}"));
                 Ok((200, json!({"metadata": {"name": name}})))
             }
-            ("PUT", "status") => Ok((200, serde_json::from_slice(body).map_err(|error| error.to_string())?)),
+            ("PATCH", "status") => Ok((200, serde_json::from_slice(body).map_err(|error| error.to_string())?)),
             ("GET", "pods") => Ok((200, json!({"metadata": {"resourceVersion": "100"}, "items": self.pods}))),
             (method, path) => Err(format!("unexpected {method} {path}")),
         }
@@ -111,7 +111,7 @@ impl World {
     fn show(&self, count: usize) {
         let pods: Vec<Value> = self.server.lock().pods.iter().take(count).cloned().collect();
         for pod in pods {
-            let pod: Pod = serde_json::from_value(pod).expect("pod");
+            let pod: PodView = serde_json::from_value(pod).expect("pod");
             self.replicas.pods.all.apply(pod);
         }
     }

@@ -2,15 +2,14 @@
 
 use std::sync::Arc;
 
-use kube::api::PostParams;
-use kube::{Api, Resource};
+use kube::Api;
 use pintle_client::Key;
 use pintle_client::object::{controller_reference, time_now};
 
 use super::Replicas;
 use super::kind::{Counts, Kind, Replicated, Trouble};
 use super::plan::Step;
-use crate::runtime::{Failure, Lead, ReconcileError, api, is_not_found, pods};
+use crate::runtime::{Failure, Lead, ReconcileError, api, is_not_found, pods, update_status};
 
 impl<T: Kind> Replicas<T> {
     pub(super) async fn execute(&self, key: &Key, owner: &T::Object, step: Step, lead: &Lead) -> Result<(), Failure> {
@@ -36,8 +35,7 @@ impl<T: Kind> Replicas<T> {
         let trouble = failure.map(|failure| Trouble { reason: failure.reason, message: &failure.message });
         let Some(changed) = owner.with_status(counts, trouble, &time_now()) else { return Ok(()) };
         let owners: Api<T::Object> = Api::namespaced(lead.client.clone(), &key.namespace);
-        let name = owner.meta().name.as_deref().unwrap_or_default();
-        match owners.replace_status(name, &PostParams::default(), &changed).await {
+        match update_status(&owners, owner, &changed).await {
             Ok(_) => Ok(()),
             Err(error) if is_not_found(&error) => Ok(()),
             Err(error) => Err(api("write the status")(error)),

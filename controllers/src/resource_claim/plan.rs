@@ -1,14 +1,15 @@
 //! Names a pod's ResourceClaims, builds one from a template, and decides which consumers keep one. Pure.
 
-use k8s_openapi::api::core::v1::{Pod, PodResourceClaim, PodResourceClaimStatus};
+use k8s_openapi::api::core::v1::{PodResourceClaim, PodResourceClaimStatus};
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimConsumerReference, ResourceClaimTemplate};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use pintle_client::Key;
 use pintle_client::object::{controller_of, controller_reference};
+use pintle_rules::pod_view::PodView;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::runtime::pods::{is_active, is_finished};
+pub use crate::compat::pods::resource_claim::*;
 
 /// The finalizer that the scheduler adds before it allocates a claim.
 pub const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
@@ -31,24 +32,24 @@ pub struct Plan {
     pub deletes: bool,
 }
 
-pub fn entries(pod: &Pod) -> &[PodResourceClaim] {
+pub(crate) fn claim_entries(pod: &PodView) -> &[PodResourceClaim] {
     pod.spec.as_ref().and_then(|spec| spec.resource_claims.as_deref()).unwrap_or_default()
 }
 
 /// The entries that name a template, each with the template's name.
-pub fn templated(pod: &Pod) -> impl Iterator<Item = (&str, &str)> {
-    let unnamed = entries(pod).iter().filter(|entry| entry.resource_claim_name.is_none());
+pub(crate) fn templated_entries(pod: &PodView) -> impl Iterator<Item = (&str, &str)> {
+    let unnamed = claim_entries(pod).iter().filter(|entry| entry.resource_claim_name.is_none());
     unnamed.filter_map(|entry| Some((entry.name.as_str(), entry.resource_claim_template_name.as_deref()?)))
 }
 
-pub fn recorded(pod: &Pod) -> &[PodResourceClaimStatus] {
+pub(crate) fn claim_statuses(pod: &PodView) -> &[PodResourceClaimStatus] {
     pod.status.as_ref().and_then(|status| status.resource_claim_statuses.as_deref()).unwrap_or_default()
 }
 
 /// The claims that the pod names, and those that its status says were made for it.
-pub fn claims_of(pod: &Pod) -> Vec<Key> {
-    let named = entries(pod).iter().filter_map(|entry| entry.resource_claim_name.as_ref());
-    let made = recorded(pod).iter().filter_map(|made| made.resource_claim_name.as_ref());
+pub(crate) fn claim_keys(pod: &PodView) -> Vec<Key> {
+    let named = claim_entries(pod).iter().filter_map(|entry| entry.resource_claim_name.as_ref());
+    let made = claim_statuses(pod).iter().filter_map(|made| made.resource_claim_name.as_ref());
     // kube-scheduler creates this claim for extended resources that a DeviceClass backs.
     let extended = pod.status.as_ref().and_then(|status| status.extended_resource_claim_status.as_ref());
     let names = named.chain(made).chain(extended.map(|extended| &extended.resource_claim_name));
@@ -59,26 +60,26 @@ pub fn owner_of(claim: &ResourceClaim) -> Option<&OwnerReference> {
     controller_of(&claim.metadata).filter(|owner| owner.api_version == "v1" && owner.kind == "Pod")
 }
 
-pub fn is_made_for(claim: &ResourceClaim, pod: &Pod) -> bool {
+pub(crate) fn is_generated_for(claim: &ResourceClaim, pod: &PodView) -> bool {
     owner_of(claim).is_some_and(|owner| Some(&owner.uid) == pod.metadata.uid.as_ref())
 }
 
 /// Whether the claim was made for this entry of the pod.
-pub fn serves(claim: &ResourceClaim, pod: &Pod, entry: &str) -> bool {
+pub(crate) fn is_generated_for_entry(claim: &ResourceClaim, pod: &PodView, entry: &str) -> bool {
     let noted = claim.metadata.annotations.as_ref().and_then(|annotations| annotations.get(ENTRY));
-    is_made_for(claim, pod) && noted.is_some_and(|noted| noted == entry)
+    is_generated_for(claim, pod) && noted.is_some_and(|noted| noted == entry)
 }
 
 /// The name of the claim for an entry of the pod. Every leader finds the same, so no claim is made twice; another
 /// `attempt` gives another name.
-pub fn name_for(pod: &Pod, entry: &str, attempt: u8) -> String {
+pub(crate) fn claim_name(pod: &PodView, entry: &str, attempt: u8) -> String {
     let stem = format!("{}-{entry}", pod.metadata.name.as_deref().unwrap_or_default());
     let stem = stem[..stem.floor_char_boundary(STEM_MAX)].trim_end_matches(['.', '-']);
     let hash = Sha256::digest(format!("{}/{entry}/{attempt}", pod.metadata.uid.as_deref().unwrap_or_default()));
     format!("{stem}-{}", &hex::encode(hash)[..5])
 }
 
-pub fn from_template(template: &ResourceClaimTemplate, pod: &Pod, entry: &str, name: &str) -> ResourceClaim {
+pub(crate) fn new_claim(template: &ResourceClaimTemplate, pod: &PodView, entry: &str, name: &str) -> ResourceClaim {
     let given = template.spec.metadata.clone().unwrap_or_default();
     let mut annotations = given.annotations.unwrap_or_default();
     annotations.insert(ENTRY.to_owned(), entry.to_owned());
@@ -102,27 +103,27 @@ pub fn is_pod(consumer: &ResourceClaimConsumerReference) -> bool {
 }
 
 /// True if the pod will not run, or no longer.
-pub fn is_done(pod: &Pod) -> bool {
-    is_finished(pod) || (pod.metadata.deletion_timestamp.is_some() && !is_placed(pod))
+pub(crate) fn will_not_run(pod: &PodView) -> bool {
+    pod.is_finished() || (pod.metadata.deletion_timestamp.is_some() && pod.node().is_none())
 }
 
 /// Plans the writes to `claim`, given the consumers that are `staying`, the pods that use it, and the pod with its
 /// owner's name.
-pub fn plan<'a>(
+pub(crate) fn plan_writes<'a>(
     claim: &ResourceClaim,
     mut staying: Vec<ResourceClaimConsumerReference>,
-    users: impl IntoIterator<Item = &'a Pod>,
-    owner: Option<&Pod>,
+    users: impl IntoIterator<Item = &'a PodView>,
+    owner: Option<&PodView>,
 ) -> Plan {
     let is_allocated = claim.status.as_ref().is_some_and(|status| status.allocation.is_some());
     let is_deleted = claim.metadata.deletion_timestamp.is_some();
     let is_ours = claim.metadata.finalizers.iter().flatten().any(|name| name == FINALIZER);
     // A pod created with `nodeName` bypassed the scheduler, so it is reserved here.
-    for pod in users.into_iter().filter(|pod| is_allocated && !is_deleted && is_active(pod) && is_placed(pod)) {
-        let is_named = entries(pod).iter().any(|entry| entry.resource_claim_name == claim.metadata.name);
+    for pod in users.into_iter().filter(|pod| is_allocated && !is_deleted && pod.is_active() && pod.node().is_some()) {
+        let is_named = claim_entries(pod).iter().any(|entry| entry.resource_claim_name == claim.metadata.name);
         let (name, uid) = (pod.metadata.name.clone().unwrap_or_default(), pod.metadata.uid.clone().unwrap_or_default());
         if staying.len() < CONSUMERS_MAX
-            && (is_named || is_made_for(claim, pod))
+            && (is_named || is_generated_for(claim, pod))
             && staying.iter().all(|one| one.uid != uid)
         {
             staying.push(ResourceClaimConsumerReference { api_group: None, resource: "pods".to_owned(), name, uid });
@@ -138,10 +139,7 @@ pub fn plan<'a>(
         has_changed.then(|| json!({"reservedFor": staying}))
     };
     // The garbage collector deletes the claim of a deleted pod.
-    let deletes = staying.is_empty() && !is_deleted && owner.is_some_and(|pod| is_made_for(claim, pod) && is_done(pod));
+    let deletes =
+        staying.is_empty() && !is_deleted && owner.is_some_and(|pod| is_generated_for(claim, pod) && will_not_run(pod));
     Plan { status, releases, deletes }
-}
-
-fn is_placed(pod: &Pod) -> bool {
-    pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).is_some_and(|node| !node.is_empty())
 }

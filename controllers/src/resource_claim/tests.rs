@@ -139,7 +139,7 @@ impl World {
     fn templated(&self) -> String {
         self.put("pods/p", json!({"spec": {"resourceClaims": [{"name": "g", "resourceClaimTemplateName": "t"}]}}));
         self.reflect();
-        plan::name_for(&from(self.get("pods/p")), "g", 0)
+        plan::claim_name(&from(self.get("pods/p")), "g", 0)
     }
 
     fn add_template(&self) {
@@ -188,8 +188,8 @@ async fn foreign_resource_claim_is_never_recorded() {
 #[test]
 fn generated_name_is_valid_for_long_pod_names() {
     let pod = from(json!({"metadata": {"name": format!("{}.{}", "a".repeat(56), "b".repeat(100)), "uid": "u"}}));
-    let name = plan::name_for(&pod, "g", 0);
-    assert!(name.len() <= 63 && !name.contains(".-") && name != plan::name_for(&pod, "h", 0), "{name}");
+    let name = plan::claim_name(&pod, "g", 0);
+    assert!(name.len() <= 63 && !name.contains(".-") && name != plan::claim_name(&pod, "h", 0), "{name}");
 }
 
 #[tokio::test]
@@ -264,7 +264,7 @@ async fn unrecorded_claim_of_the_pod_is_used_whatever_its_name() {
     let world = World::new();
     world.templated();
     world.add_template();
-    let claim = plan::from_template(&ResourceClaimTemplate::default(), &from(world.get("pods/p")), "g", "random");
+    let claim = plan::new_claim(&ResourceClaimTemplate::default(), &from(world.get("pods/p")), "g", "random");
     world.templates.claims.apply(claim);
 
     assert_eq!(world.run(&world.templates, "p").await, ["PATCH pods/p/status"]);
@@ -274,7 +274,7 @@ async fn unrecorded_claim_of_the_pod_is_used_whatever_its_name() {
 #[test]
 fn pod_leads_to_its_extended_resource_claim() {
     let status = json!({"extendedResourceClaimStatus": {"resourceClaimName": "c", "requestMappings": []}});
-    let pod: Pod = from(json!({"metadata": {"namespace": "ns", "name": "p"}, "status": status}));
+    let pod: PodView = from(json!({"metadata": {"namespace": "ns", "name": "p"}, "status": status}));
 
-    assert_eq!(plan::claims_of(&pod), [Key::new("ns", "c")]);
+    assert_eq!(plan::claim_keys(&pod), [Key::new("ns", "c")]);
 }

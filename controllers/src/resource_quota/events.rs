@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, ResourceQuota};
 use pintle_api::quota::Resource;
 use pintle_base::clock;
 use pintle_client::{Key, ObjectEvent, SharedReflector};
+use pintle_rules::pod_view::PodView;
 
 use super::ResourceQuotas;
 use crate::limits;
@@ -88,18 +89,18 @@ fn pause(quota: &ResourceQuota) -> Duration {
 }
 
 /// True if a pod that was charged has ended, is about to, or has another size than it asked for.
-fn pod_matters(event: &ObjectEvent<Pod>) -> bool {
+fn pod_matters(event: &ObjectEvent<PodView>) -> bool {
     let ObjectEvent::Updated { old, new } = event else { return event.is_deleted() };
-    let ended = |pod: &Pod| {
+    let ended = |pod: &PodView| {
         let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
         matches!(phase, Some("Succeeded" | "Failed"))
     };
-    let sizes = |pod: &Pod| {
+    let sizes = |pod: &PodView| {
         let statuses =
             pod.status.iter().flat_map(|status| [&status.container_statuses, &status.init_container_statuses]);
         statuses.flatten().flatten().map(|container| container.resources.clone()).collect::<Vec<_>>()
     };
-    let deadline = |pod: &Pod| pod.spec.as_ref().is_some_and(|spec| spec.active_deadline_seconds.is_some());
+    let deadline = |pod: &PodView| pod.spec.as_ref().is_some_and(|spec| spec.active_deadline_seconds.is_some());
     ended(old) != ended(new)
         || old.metadata.deletion_timestamp != new.metadata.deletion_timestamp
         || deadline(old) != deadline(new)

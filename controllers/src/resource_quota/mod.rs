@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota, Service};
-use kube::api::{ApiResource, DynamicObject, ListParams, PostParams};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, ResourceQuota, Service};
+use kube::api::{ApiResource, DynamicObject, ListParams};
 use kube::core::Request;
 use kube::discovery::{Scope, verbs};
 use kube::{Api, Resource as _};
@@ -24,15 +24,18 @@ use pintle_api::tree;
 use pintle_base::clock::{self, Instant};
 use pintle_client::object::time_now;
 use pintle_client::{Key, SharedReflector};
+use pintle_rules::pod_view::PodView;
 use serde_json::Value;
 
 use crate::garbage_collector::Departures;
 use crate::limits;
-use crate::runtime::{Context, Controller, Intake, Kinds, Lead, Outcome, ReconcileError, api, is_not_found};
+use crate::runtime::{
+    Context, Controller, Intake, Kinds, Lead, Outcome, ReconcileError, api, is_not_found, update_status,
+};
 
 pub struct ResourceQuotas {
     quotas: SharedReflector<ResourceQuota>,
-    pods: SharedReflector<Pod>,
+    pods: SharedReflector<PodView>,
     services: SharedReflector<Service>,
     claims: SharedReflector<PersistentVolumeClaim>,
     departures: Departures,
@@ -192,7 +195,7 @@ async fn write(quota: &ResourceQuota, status: Value, lead: &Lead) -> Result<(), 
     let key = Key::of(&quota.metadata);
     let changed = ResourceQuota { status: Some(status), ..quota.clone() };
     let stored: Api<ResourceQuota> = Api::namespaced(lead.client.clone(), &key.namespace);
-    match stored.replace_status(&key.name, &PostParams::default(), &changed).await {
+    match update_status(&stored, quota, &changed).await {
         Err(error) if !is_not_found(&error) => Err(api("write the status of a quota")(error)),
         _ => Ok(()),
     }

@@ -91,7 +91,7 @@ fn serving_widgets(version: &'static str) -> FakeApi {
             "GET /api" => (200, json!({"items": []})),
             "GET /apis" => (200, json!({"items": [group]})),
             _ if request.starts_with(&format!("GET /apis/x.io/{version}/")) => (200, json!({"items": [{}]})),
-            _ if request.starts_with("PUT ") => fake_api::ok(),
+            _ if request.starts_with("PATCH ") => fake_api::ok(),
             _ => fake_api::not_served(),
         }
     })
@@ -110,7 +110,7 @@ async fn custom_resources_are_counted_after_their_version_is_replaced() {
     let upgraded = serving_widgets("v2");
     assert!(controller.reconcile(&key, &upgraded.lead).await.is_err());
     controller.reconcile(&key, &upgraded.lead).await.expect("counted");
-    assert_eq!(upgraded.take_writes(), ["PUT /api/v1/namespaces/a/resourcequotas/q/status"]);
+    assert_eq!(upgraded.take_writes(), ["PATCH /api/v1/namespaces/a/resourcequotas/q/status"]);
 }
 
 #[tokio::test]
@@ -131,5 +131,5 @@ async fn quota_is_recounted_when_its_resource_is_first_listed() {
 
     let server = serving_widgets("v1");
     controller.reconcile(&Key::new("a", "q"), &server.lead).await.expect("counted");
-    assert_eq!(server.take_writes(), ["PUT /api/v1/namespaces/a/resourcequotas/q/status"]);
+    assert_eq!(server.take_writes(), ["PATCH /api/v1/namespaces/a/resourcequotas/q/status"]);
 }

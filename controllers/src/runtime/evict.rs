@@ -1,17 +1,17 @@
 //! Evicts a pod without regard to its PodDisruptionBudget, as `NoExecute` taints do.
 
-use k8s_openapi::api::core::v1::Pod;
 use kube::api::{DeleteParams, Patch, PatchParams};
 use kube::{Api, ResourceExt};
 use pintle_client::object::time_now;
+use pintle_rules::pod_view::PodView;
 use serde_json::json;
 
 use super::{Lead, ReconcileError, api, delete_same, is_conflict, is_not_found};
 
 /// Deletes the pod after setting its `DisruptionTarget` condition, which tells pod failure policies that this was not
 /// the pod's fault.
-pub(crate) async fn evict(pod: &Pod, reason: &str, message: &str, lead: &Lead) -> Result<(), ReconcileError> {
-    let pods: Api<Pod> = Api::namespaced(lead.client.clone(), &pod.namespace().unwrap_or_default());
+pub(crate) async fn evict(pod: &PodView, reason: &str, message: &str, lead: &Lead) -> Result<(), ReconcileError> {
+    let pods: Api<PodView> = Api::namespaced(lead.client.clone(), &pod.namespace().unwrap_or_default());
     let condition = json!({"type": "DisruptionTarget", "status": "True", "reason": reason, "message": message,
         "lastTransitionTime": time_now(), "observedGeneration": pod.metadata.generation});
     let patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": {"conditions": [condition]}});

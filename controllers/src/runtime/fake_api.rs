@@ -93,6 +93,11 @@ pub(crate) fn undecodable_node(name: &str) -> Value {
     })
 }
 
+/// What the server makes of `stored` and a merge patch.
+pub(crate) fn patched(stored: &Value, patch: &Value) -> Value {
+    pintle_api::patch::merge(stored.clone(), patch).expect("a merge patch")
+}
+
 pub(crate) fn ok() -> Response {
     (200, json!({"metadata": {"name": "x"}}))
 }

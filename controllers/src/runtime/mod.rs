@@ -29,6 +29,7 @@ mod resync;
 mod subjects;
 #[cfg(test)]
 mod tests;
+mod update;
 mod workers;
 mod written;
 
@@ -68,6 +69,7 @@ pub(crate) use pause::paused_until;
 pub(crate) use reports::Reports;
 use resync::Turns;
 use subjects::Subjects;
+pub(crate) use update::{update, update_status, update_subresource};
 pub use written::Written;
 
 pub use crate::compat::runtime::{hold, release};

@@ -18,6 +18,7 @@ use kube::{Api, Resource};
 use pintle_client::object::{controller_of, reference};
 use pintle_client::reflector::Reflected;
 use pintle_client::{Index, Key, LabelQuery, ObjectEvent, Recorder, SharedReflector};
+use pintle_rules::pod_view::PodView;
 use pintle_rules::selector::InvalidOperator;
 
 use super::error::{ReconcileError, api, is_not_found, is_refused, is_terminating, message};
@@ -59,8 +60,8 @@ impl Failure {
 /// The owners of kind `O` and their pods.
 pub(crate) struct OwnedPods<O> {
     pub owners: SharedReflector<O>,
-    pub all: SharedReflector<Pod>,
-    pub by_owner: Index<Pod>,
+    pub all: SharedReflector<PodView>,
+    pub by_owner: Index<PodView>,
     pub recorder: Recorder,
     expectations: Arc<Expectations>,
     intake: OnceLock<Intake>,
@@ -78,7 +79,7 @@ impl<O: PodOwner> OwnedPods<O> {
         Self::of(SharedReflector::detached(), SharedReflector::detached(), Recorder::discarding())
     }
 
-    fn of(owners: SharedReflector<O>, all: SharedReflector<Pod>, recorder: Recorder) -> Self {
+    fn of(owners: SharedReflector<O>, all: SharedReflector<PodView>, recorder: Recorder) -> Self {
         Self {
             owners,
             by_owner: Index::by_controller(&all),
@@ -113,8 +114,8 @@ impl<O: PodOwner> OwnedPods<O> {
 
     /// Requeues `key` when the next of its pods becomes available. The queue keeps one timer per key, so each reconcile
     /// must call this, before it counts available pods.
-    pub fn requeue_when_available(&self, key: &Key, owner: &O, own: &[Arc<Pod>]) {
-        if let Some(delay) = pods::next_available(own, owner.min_ready_seconds(), pods::now()) {
+    pub fn requeue_when_available(&self, key: &Key, owner: &O, own: &[Arc<PodView>]) {
+        if let Some(delay) = pods::until_next_available(own, owner.min_ready_seconds(), pods::now()) {
             self.requeue_after(key, delay);
         }
     }
@@ -146,9 +147,9 @@ impl<O: PodOwner> OwnedPods<O> {
     pub async fn claim(
         &self,
         owner: &O,
-        member: impl Fn(&Pod) -> bool + Send,
+        member: impl Fn(&PodView) -> bool + Send,
         lead: &Lead,
-    ) -> Result<Vec<Arc<Pod>>, ReconcileError> {
+    ) -> Result<Vec<Arc<PodView>>, ReconcileError> {
         let mut claim = self.classify(owner)?;
         claim.adopt.retain(|pod| member(pod));
         let (owned, strangers): (Vec<_>, Vec<_>) = claim.owned.into_iter().partition(|pod| member(pod));
@@ -160,14 +161,14 @@ impl<O: PodOwner> OwnedPods<O> {
     }
 
     /// As [`claim`](Self::claim), but finished and terminating pods keep the owner that they have, or stay without one.
-    pub async fn claim_active(&self, owner: &O, lead: &Lead) -> Result<Vec<Arc<Pod>>, ReconcileError> {
+    pub async fn claim_active(&self, owner: &O, lead: &Lead) -> Result<Vec<Arc<PodView>>, ReconcileError> {
         let mut claim = self.classify(owner)?;
-        claim.adopt.retain(|pod| pods::is_active(pod));
-        claim.release.retain(|pod| pods::is_active(pod));
+        claim.adopt.retain(|pod| pod.is_active());
+        claim.release.retain(|pod| pod.is_active());
         settle_recording(owner, claim, O::FINALIZERS, &self.recorder, lead).await
     }
 
-    fn classify(&self, owner: &O) -> Result<Claim<Pod>, ReconcileError> {
+    fn classify(&self, owner: &O) -> Result<Claim<PodView>, ReconcileError> {
         let selector = owner.selector().map_err(|error| ReconcileError::Invalid(error.to_string()))?;
         let meta = owner.meta();
         let uid = meta.uid.as_deref().unwrap_or_default();
@@ -213,14 +214,14 @@ impl<O: PodOwner> OwnedPods<O> {
         }
     }
 
-    pub async fn delete(&self, key: &Key, owner: &O, pods: &[Arc<Pod>], lead: &Lead) -> Result<(), Failure> {
+    pub async fn delete(&self, key: &Key, owner: &O, pods: &[Arc<PodView>], lead: &Lead) -> Result<(), Failure> {
         // All of them are expected before the first is sent: none may be chosen again meanwhile.
         pods.iter().for_each(|pod| self.expect_deletion(key, pod));
         let results = join_all(pods.iter().map(|pod| self.delete_one(key, owner, pod, lead))).await;
         results.into_iter().collect()
     }
 
-    async fn delete_one(&self, key: &Key, owner: &O, pod: &Pod, lead: &Lead) -> Result<(), Failure> {
+    async fn delete_one(&self, key: &Key, owner: &O, pod: &PodView, lead: &Lead) -> Result<(), Failure> {
         let name = pod.metadata.name.as_deref().unwrap_or_default();
         match self.send_delete(key, pod, lead).await {
             Ok(()) => {
@@ -237,9 +238,9 @@ impl<O: PodOwner> OwnedPods<O> {
     }
 
     /// Creates one pod, and expects it in the cache.
-    pub async fn send_create(&self, key: &Key, pod: &Pod, lead: &Lead) -> Result<Pod, kube::Error> {
+    pub async fn send_create(&self, key: &Key, pod: &Pod, lead: &Lead) -> Result<PodView, kube::Error> {
         self.expectations.creating(key);
-        let created = pods_of(key, lead).create(&PostParams::default(), pod).await;
+        let created = create(&key.namespace, pod, lead).await;
         match &created {
             Ok(created) => self.expectations.created(key, created.metadata.uid.as_deref().unwrap_or_default()),
             Err(error) => self.expectations.not_created(key, is_refused(error)),
@@ -248,17 +249,17 @@ impl<O: PodOwner> OwnedPods<O> {
     }
 
     /// Records the expectation that `pod` is deleted. Call it before sending the request.
-    pub fn expect_deletion(&self, key: &Key, pod: &Pod) {
+    pub fn expect_deletion(&self, key: &Key, pod: &PodView) {
         self.expectations.deleting(key, pod.metadata.uid.as_deref().unwrap_or_default());
     }
 
     /// The deletion of `pod` was not sent after all.
-    pub fn forget_deletion(&self, key: &Key, pod: &Pod) {
+    pub fn forget_deletion(&self, key: &Key, pod: &PodView) {
         self.expectations.not_deleted(key, pod.metadata.uid.as_deref().unwrap_or_default());
     }
 
     /// Deletes one pod whose deletion [is expected](Self::expect_deletion).
-    pub async fn send_delete(&self, key: &Key, pod: &Pod, lead: &Lead) -> Result<(), kube::Error> {
+    pub async fn send_delete(&self, key: &Key, pod: &PodView, lead: &Lead) -> Result<(), kube::Error> {
         let (name, uid) = (pod.metadata.name.as_deref().unwrap_or_default(), pod.metadata.uid.clone());
         let same = Preconditions { uid: uid.clone(), resource_version: None };
         let how = DeleteParams { preconditions: Some(same), ..DeleteParams::default() };
@@ -274,12 +275,20 @@ impl<O: PodOwner> OwnedPods<O> {
     }
 }
 
-fn pods_of(key: &Key, lead: &Lead) -> Api<Pod> {
+/// Decodes only a view of the response.
+async fn create(namespace: &str, pod: &Pod, lead: &Lead) -> Result<PodView, kube::Error> {
+    let body = serde_json::to_vec(pod).map_err(kube::Error::SerdeError)?;
+    let pods = kube::core::Request::new(Pod::url_path(&(), Some(namespace)));
+    let request = pods.create(&PostParams::default(), body).map_err(kube::Error::BuildRequest)?;
+    lead.client.request(request).await
+}
+
+fn pods_of(key: &Key, lead: &Lead) -> Api<PodView> {
     Api::namespaced(lead.client.clone(), &key.namespace)
 }
 
 /// The owner named by the pod's controller reference, if it is one of ours and still the same object.
-pub(crate) fn owner_of<O: PodOwner>(owners: &SharedReflector<O>, pod: &Pod) -> Option<Arc<O>> {
+pub(crate) fn owner_of<O: PodOwner>(owners: &SharedReflector<O>, pod: &PodView) -> Option<Arc<O>> {
     let reference = controller_of(&pod.metadata)?;
     // The uid decides. An old pod may name its owner in an API version that is no longer served.
     if reference.kind != O::kind(&()) {
@@ -294,10 +303,10 @@ pub(crate) fn owner_of<O: PodOwner>(owners: &SharedReflector<O>, pod: &Pod) -> O
 /// The batching delay grows with an owner's pods, but the event that satisfies its expectations enqueues it at once.
 fn on_pod<O: PodOwner>(
     owners: &SharedReflector<O>,
-    pods: &Index<Pod>,
+    pods: &Index<PodView>,
     expectations: &Expectations,
     intake: &Intake,
-    event: &ObjectEvent<Pod>,
+    event: &ObjectEvent<PodView>,
 ) {
     let pod = event.object();
     let gone = event.is_deleted() || pod.metadata.deletion_timestamp.is_some();

@@ -171,10 +171,10 @@ mod tests {
     use super::*;
     use crate::runtime::fake_api::{FakeApi, failure};
     use k8s_openapi::api::apps::v1::ReplicaSet;
-    use k8s_openapi::api::core::v1::Pod;
+    use pintle_rules::pod_view::PodView;
     use serde_json::Value;
 
-    fn pod(name: &str, app: &str, owner: Option<&str>) -> Arc<Pod> {
+    fn pod(name: &str, app: &str, owner: Option<&str>) -> Arc<PodView> {
         let owners: Vec<Value> = owner
             .map(|uid| json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "x", "uid": uid, "controller": true}))
             .into_iter()
@@ -184,13 +184,14 @@ mod tests {
     }
 
     /// `owned | adopt | release`
-    fn run(going: bool, pods: Vec<Arc<Pod>>) -> String {
+    fn run(going: bool, pods: Vec<Arc<PodView>>) -> String {
         let mut owner = ObjectMeta { uid: Some("me".into()), ..ObjectMeta::default() };
         owner.deletion_timestamp = going.then(pintle_client::object::time_now);
         let selector = LabelQuery::equal_to(&[("app".to_owned(), "web".to_owned())].into());
         let claim = claim(&owner, &selector, pods);
-        let names =
-            |pods: &[Arc<Pod>]| pods.iter().filter_map(|pod| pod.metadata.name.clone()).collect::<Vec<_>>().join(",");
+        let names = |pods: &[Arc<PodView>]| {
+            pods.iter().filter_map(|pod| pod.metadata.name.clone()).collect::<Vec<_>>().join(",")
+        };
         format!("{}|{}|{}", names(&claim.owned), names(&claim.adopt), names(&claim.release))
     }
 

@@ -5,10 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition, PodTemplateSpec};
+use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use pintle_base::clock;
+use pintle_rules::pod_view::{ContainerStatusView, PodView};
+
+pub use crate::compat::pods::runtime::*;
 
 /// The annotation by which users rank pods for deletion.
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
@@ -24,62 +27,34 @@ pub fn since(a: Timestamp, b: Timestamp) -> Duration {
     Duration::try_from(a.duration_since(b)).unwrap_or(Duration::ZERO)
 }
 
-pub fn phase(pod: &Pod) -> &str {
-    pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending")
-}
-
-/// True if the pod has ended for good.
-pub fn is_finished(pod: &Pod) -> bool {
-    matches!(phase(pod), "Succeeded" | "Failed")
-}
-
 /// True if no container of the pod runs or will run.
-pub(crate) fn is_terminated(pod: &Pod) -> bool {
+pub(crate) fn is_terminated(pod: &PodView) -> bool {
     let lists = pod.status.iter().flat_map(|status| {
         [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses]
     });
-    let is_stopped = |container: &ContainerStatus| {
+    let is_stopped = |container: &ContainerStatusView| {
         container.state.as_ref().is_some_and(|state| state.terminated.is_some() || state.waiting.is_some())
     };
-    is_finished(pod) || (pod.metadata.deletion_timestamp.is_some() && lists.flatten().flatten().all(is_stopped))
-}
-
-/// True if the pod counts towards the wanted number.
-pub fn is_active(pod: &Pod) -> bool {
-    !is_finished(pod) && pod.metadata.deletion_timestamp.is_none()
-}
-
-pub fn condition<'a>(pod: &'a Pod, kind: &str) -> Option<&'a PodCondition> {
-    pod.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == kind)
-}
-
-pub fn is_ready(pod: &Pod) -> bool {
-    condition(pod, "Ready").is_some_and(|condition| condition.status == "True")
-}
-
-/// When the pod last became ready; `None` while it is not.
-pub fn ready_since(pod: &Pod) -> Option<Timestamp> {
-    let ready = condition(pod, "Ready").filter(|condition| condition.status == "True")?;
-    ready.last_transition_time.as_ref().map(|time| time.0)
+    pod.is_finished() || (pod.metadata.deletion_timestamp.is_some() && lists.flatten().flatten().all(is_stopped))
 }
 
 /// True if the pod has been ready for `min_ready_seconds`.
-pub fn is_available(pod: &Pod, min_ready_seconds: i32, now: Timestamp) -> bool {
-    if !is_ready(pod) {
+pub(crate) fn has_been_ready_for(pod: &PodView, min_ready_seconds: i32, now: Timestamp) -> bool {
+    if !pod.is_ready() {
         return false;
     }
     let wanted = Duration::from_secs(u64::try_from(min_ready_seconds).unwrap_or(0));
-    wanted.is_zero() || ready_since(pod).is_some_and(|at| since(now, at) >= wanted)
+    wanted.is_zero() || pod.ready_since().is_some_and(|at| since(now, at) >= wanted)
 }
 
 /// How long until the first of `pods` that is ready, and not yet for `min_ready_seconds`, is available.
-pub fn next_available<'a>(
-    pods: impl IntoIterator<Item = &'a Arc<Pod>>,
+pub(crate) fn until_next_available<'a>(
+    pods: impl IntoIterator<Item = &'a Arc<PodView>>,
     min_ready_seconds: i32,
     now: Timestamp,
 ) -> Option<Duration> {
     let wanted = Duration::from_secs(u64::try_from(min_ready_seconds).unwrap_or(0));
-    let ready = pods.into_iter().filter_map(|pod| ready_since(pod)).map(|at| since(now, at));
+    let ready = pods.into_iter().filter_map(|pod| pod.ready_since()).map(|at| since(now, at));
     // Add a second, because stored times are truncated to seconds.
     ready.filter(|ready| *ready < wanted).map(|ready| wanted - ready + Duration::from_secs(1)).min()
 }
@@ -116,42 +91,40 @@ pub fn from_template(template: &PodTemplateSpec, owner: OwnerReference) -> Pod {
 
 /// A pod with the number of its relatives on the same node.
 #[derive(Clone, Copy)]
-pub struct Ranked<'a> {
-    pub pod: &'a Pod,
+pub(crate) struct DeletionCandidate<'a> {
+    pub pod: &'a PodView,
     pub neighbours: usize,
 }
 
 /// Orders pods so that those to delete first come first: unassigned, pending, not ready, cheap, crowded, recently
 /// ready, restarting, young.
-pub fn deletion_order(a: &Ranked<'_>, b: &Ranked<'_>, now: Timestamp) -> Ordering {
-    let assigned =
-        |pod: &Pod| pod.spec.as_ref().is_some_and(|spec| spec.node_name.as_deref().is_some_and(|n| !n.is_empty()));
-    let step = assigned(a.pod).cmp(&assigned(b.pod));
+pub(crate) fn compare_for_deletion(a: &DeletionCandidate<'_>, b: &DeletionCandidate<'_>, now: Timestamp) -> Ordering {
+    let step = a.pod.node().is_some().cmp(&b.pod.node().is_some());
     step.then_with(|| phase_rank(a.pod).cmp(&phase_rank(b.pod)))
-        .then_with(|| is_ready(a.pod).cmp(&is_ready(b.pod)))
+        .then_with(|| a.pod.is_ready().cmp(&b.pod.is_ready()))
         .then_with(|| deletion_cost(a.pod).cmp(&deletion_cost(b.pod)))
         .then_with(|| b.neighbours.cmp(&a.neighbours))
-        .then_with(|| age_bucket(ready_since(a.pod), now).cmp(&age_bucket(ready_since(b.pod), now)))
+        .then_with(|| age_bucket(a.pod.ready_since(), now).cmp(&age_bucket(b.pod.ready_since(), now)))
         .then_with(|| restarts(b.pod).cmp(&restarts(a.pod)))
         .then_with(|| sidecar_restarts(b.pod).cmp(&sidecar_restarts(a.pod)))
         .then_with(|| age_bucket(created(a.pod), now).cmp(&age_bucket(created(b.pod), now)))
         .then_with(|| a.pod.metadata.uid.cmp(&b.pod.metadata.uid))
 }
 
-fn phase_rank(pod: &Pod) -> u8 {
-    match phase(pod) {
+fn phase_rank(pod: &PodView) -> u8 {
+    match pod.phase() {
         "Pending" => 0,
         "Unknown" => 1,
         _ => 2,
     }
 }
 
-fn deletion_cost(pod: &Pod) -> i32 {
+fn deletion_cost(pod: &PodView) -> i32 {
     let annotations = pod.metadata.annotations.as_ref();
     annotations.and_then(|annotations| annotations.get(DELETION_COST)).and_then(|cost| cost.parse().ok()).unwrap_or(0)
 }
 
-fn created(pod: &Pod) -> Option<Timestamp> {
+fn created(pod: &PodView) -> Option<Timestamp> {
     pod.metadata.creation_timestamp.as_ref().map(|time| time.0)
 }
 
@@ -163,15 +136,14 @@ fn age_bucket(at: Option<Timestamp>, now: Timestamp) -> u32 {
     })
 }
 
-pub(crate) fn restarts(pod: &Pod) -> i32 {
+pub(crate) fn restarts(pod: &PodView) -> i32 {
     let statuses = pod.status.as_ref().and_then(|status| status.container_statuses.as_ref());
     statuses.into_iter().flatten().map(|status| status.restart_count).max().unwrap_or(0)
 }
 
-pub(crate) fn sidecar_restarts(pod: &Pod) -> i32 {
-    let containers = pod.spec.as_ref().and_then(|spec| spec.init_containers.as_deref()).unwrap_or_default();
-    let is_sidecar =
-        |name: &str| containers.iter().any(|one| one.name == name && one.restart_policy.as_deref() == Some("Always"));
+pub(crate) fn sidecar_restarts(pod: &PodView) -> i32 {
+    let Some(spec) = &pod.spec else { return 0 };
+    let is_sidecar = |name: &str| spec.init_containers.iter().any(|one| one.name == name && one.is_sidecar());
     let statuses = pod.status.as_ref().and_then(|status| status.init_container_statuses.as_ref());
     let sidecars = statuses.into_iter().flatten().filter(|status| is_sidecar(&status.name));
     sidecars.map(|status| status.restart_count).max().unwrap_or(0)
@@ -182,7 +154,7 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn pod(name: &str, node: &str, phase: &str, ready: bool, extra: Value) -> Pod {
+    fn pod(name: &str, node: &str, phase: &str, ready: bool, extra: Value) -> PodView {
         let mut value = json!({
             "metadata": {"name": name, "uid": name, "annotations": {}},
             "spec": {"nodeName": node, "containers": []},
@@ -209,8 +181,9 @@ mod tests {
             (pod("pending", "n1", "Pending", false, json!({})), 0),
             (pod("unassigned", "", "Pending", false, json!({})), 0),
         ];
-        let mut ranked: Vec<_> = pods.iter().map(|(pod, neighbours)| Ranked { pod, neighbours: *neighbours }).collect();
-        ranked.sort_by(|a, b| deletion_order(a, b, now));
+        let mut ranked: Vec<_> =
+            pods.iter().map(|(pod, neighbours)| DeletionCandidate { pod, neighbours: *neighbours }).collect();
+        ranked.sort_by(|a, b| compare_for_deletion(a, b, now));
         let names: Vec<_> = ranked.iter().filter_map(|ranked| ranked.pod.metadata.name.as_deref()).collect();
         assert_eq!(names, ["unassigned", "pending", "unready", "cheap", "crowded", "late", "old"]);
     }
@@ -219,8 +192,8 @@ mod tests {
     fn pod_is_available_after_min_ready_seconds() {
         let at = |text: &str| text.parse::<Timestamp>().expect("time");
         let pod = pod("a", "n", "Running", true, json!({}));
-        assert!(is_available(&pod, 0, at("2026-01-01T00:00:00Z")));
-        assert!(!is_available(&pod, 10, at("2026-01-01T00:00:09Z")));
-        assert!(is_available(&pod, 10, at("2026-01-01T00:00:10Z")));
+        assert!(has_been_ready_for(&pod, 0, at("2026-01-01T00:00:00Z")));
+        assert!(!has_been_ready_for(&pod, 10, at("2026-01-01T00:00:09Z")));
+        assert!(has_been_ready_for(&pod, 10, at("2026-01-01T00:00:10Z")));
     }
 }

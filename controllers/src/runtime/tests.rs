@@ -1,6 +1,7 @@
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Service};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Service};
 use pintle_client::{Leadership, SharedReflector};
+use pintle_rules::pod_view::PodView;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, watch};
 
@@ -143,7 +144,7 @@ impl Leader {
 
         let group = task::Group::new("test");
         let context = Context::new(clients.clone(), Reflectors::new(clients.unfenced(), &group), group);
-        context.reflectors.of::<Pod>();
+        context.reflectors.of::<PodView>();
         let claims = SharedReflector::detached();
         let reconciled = Arc::default();
         let mut runtime = Runtime::new(context.clone(), LeaderLease::new("lease", "server"));
@@ -230,7 +231,7 @@ async fn unreadable_kind_holds_up_only_the_controllers_that_read_it() {
         });
         runtime.add(recording("unscoped"));
         runtime.build(|context| {
-            context.reflectors.of::<Pod>();
+            context.reflectors.of::<PodView>();
             recording("pods")
         });
     };
@@ -287,7 +288,7 @@ async fn denied_adoption_or_release_does_not_block_the_others() {
     let server = fake_api::FakeApi::new(|line, _| {
         if line.ends_with("denied") { fake_api::failure(403, "Forbidden") } else { fake_api::ok() }
     });
-    let pod = |name: &str| -> Arc<Pod> {
+    let pod = |name: &str| -> Arc<PodView> {
         serde_json::from_value(json!({"metadata": {"namespace": "ns", "name": name}})).expect("a pod")
     };
     let adopt = vec![pod("denied"), pod("adopted")];
@@ -303,7 +304,7 @@ async fn keys_wait_for_an_object_of_which_only_the_name_is_known() {
     let omitted = |namespace: &str| [json!({"type": "OMITTED", "object": [[namespace, "db-x"]]})];
     let keys = [Key::new("ns", "db"), Key::new("ns", "web")];
 
-    let caches = fake_api::context_with::<Pod>(&omitted("ns")).await.reflectors;
+    let caches = fake_api::context_with::<PodView>(&omitted("ns")).await.reflectors;
     let jobs = Subjects::default();
     jobs.keyed_by(caches.of::<Job>());
     assert_eq!(keys.each_ref().map(|key| jobs.must_wait(key, &caches.quarantined()[0])), [true, false]);

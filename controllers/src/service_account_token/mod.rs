@@ -15,7 +15,7 @@ use std::sync::Arc;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 use kube::Api;
-use kube::api::{DeleteParams, PostParams};
+use kube::api::DeleteParams;
 use pintle_api::tokens::jwt::Keys;
 use pintle_api::tokens::legacy::{Claims, SECRET_TYPE, TOKEN};
 use pintle_client::reflector::Selection;
@@ -24,7 +24,7 @@ use pintle_client::{Index, Key, SharedReflector};
 use crate::replaceable::Replaceable;
 use crate::runtime::{
     Context, Controller, Intake, Lead, Outcome, ReconcileError, api, delete_same, is_conflict, is_not_found,
-    path_segment,
+    path_segment, update,
 };
 use references::DanglingReferences;
 
@@ -99,11 +99,11 @@ impl Controller for ServiceAccountTokens {
                 tracing::info!(secret = %key, "deleting a token whose service account is gone");
                 delete_same(&stored, &secret.metadata, DeleteParams::default()).await.map(drop)
             }
-            plan::Next::Write { mut secret, token } => {
+            plan::Next::Write { secret: mut changed, token } => {
                 if let Some(claims) = token {
-                    secret.data.get_or_insert_default().insert(TOKEN.to_owned(), self.sign(&claims)?);
+                    changed.data.get_or_insert_default().insert(TOKEN.to_owned(), self.sign(&claims)?);
                 }
-                stored.replace(&key.name, &PostParams::default(), &secret).await.map(drop)
+                update(&stored, &secret, &changed).await.map(drop)
             }
         };
         match written {

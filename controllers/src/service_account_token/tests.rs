@@ -60,9 +60,10 @@ async fn empty_secret_is_populated_with_a_valid_token() {
     world.controller.accounts.apply(account("u1"));
     let written = world.look(secret(None, "")).await;
     let [(line, body)] = &written[..] else { panic!("one write: {written:?}") };
-    assert_eq!(*line, format!("PUT {PATH}"));
-    assert_eq!(body["metadata"]["resourceVersion"], "7", "what was read is replaced and nothing else");
-    let filled: Secret = serde_json::from_value(body.clone()).expect("secret");
+    assert_eq!(*line, format!("PATCH {PATH}"));
+    assert_eq!(body["metadata"]["resourceVersion"], "7", "only the version that was read is changed");
+    let filled: Secret =
+        serde_json::from_value(crate::runtime::fake_api::patched(&json!(secret(None, "")), body)).expect("secret");
     let token = filled.data.as_ref().and_then(|data| data.get(TOKEN)).expect("token");
     let token = std::str::from_utf8(&token.0).expect("text");
     let claims: Claims = world.controller.keys.get().verify(token).expect("signed by the key");

@@ -6,9 +6,10 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use pintle_client::object::controller_reference;
+use pintle_rules::pod_view::PodView;
 
 /// Finds a PVC in the set's namespace by name.
 pub(super) type Lookup<'a> = &'a (dyn Fn(&str) -> Option<Arc<PersistentVolumeClaim>> + Sync);
@@ -19,7 +20,7 @@ pub(super) enum Write {
     /// It still lacks the labels of [`with_selector_labels`].
     Create(Box<PersistentVolumeClaim>),
     /// Its owners changed.
-    Update(Box<PersistentVolumeClaim>),
+    Update { old: Arc<PersistentVolumeClaim>, new: Box<PersistentVolumeClaim> },
     /// The PVC with this name is being deleted, so the pod must wait for a new one.
     Wait(String),
     /// Another controller owns the PVC with this name, so the retention policy has no effect.
@@ -45,7 +46,7 @@ pub(super) fn with_selector_labels(claim: &PersistentVolumeClaim, set: &Stateful
 pub(super) struct Holder<'a> {
     pub set: &'a StatefulSet,
     pub spec: &'a StatefulSetSpec,
-    pub pod: &'a Pod,
+    pub pod: &'a PodView,
     pub ordinal: i64,
     /// The pod's ordinal is outside the set's range, after a scale-down.
     pub condemned: bool,
@@ -75,7 +76,7 @@ impl Holder<'_> {
             if !self.is_settled(refs, others) {
                 let mut changed = (*claim).clone();
                 changed.metadata.owner_references = Some(self.owners(refs, others));
-                writes.push(Write::Update(Box::new(changed)));
+                writes.push(Write::Update { old: claim, new: Box::new(changed) });
             }
         }
         writes
@@ -195,7 +196,7 @@ mod tests {
     fn run(policy: (&str, &str), condemned: bool, owners: Option<&str>) -> String {
         let set = set(policy.0, policy.1);
         let spec = set.spec.as_ref().expect("spec");
-        let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "web-0", "uid": "pod"}})).expect("pod");
+        let pod: PodView = serde_json::from_value(json!({"metadata": {"name": "web-0", "uid": "pod"}})).expect("pod");
         let refs = |words: &str| -> Vec<Value> {
             let words = words.split_whitespace().map(|word| {
                 let (api, kind, name, uid) = match word.chars().next() {
@@ -220,7 +221,7 @@ mod tests {
         };
         let words = writes.iter().map(|write| match write {
             Write::Create(claim) => format!("create {}", show(claim)),
-            Write::Update(claim) => format!("update {}", show(claim)),
+            Write::Update { new: claim, .. } => format!("update {}", show(claim)),
             Write::Wait(_) => "wait".to_owned(),
             Write::Warn(_) => "warn".to_owned(),
         });
@@ -254,7 +255,7 @@ mod tests {
         assert_eq!(run(("Delete", "Delete"), true, None), "");
         let set = set("Retain", "Retain");
         let spec = set.spec.as_ref().expect("spec");
-        let holder = Holder { set: &set, spec, pod: &Pod::default(), ordinal: 4, condemned: false };
+        let holder = Holder { set: &set, spec, pod: &PodView::default(), ordinal: 4, condemned: false };
         let Some(Write::Create(claim)) = holder.writes(true, &|_| None).pop() else { panic!("nothing is made") };
         assert_eq!(claim.metadata.labels, Some([("disk".to_owned(), "fast".to_owned())].into()));
 
@@ -268,7 +269,7 @@ mod tests {
     fn new_pvc_keeps_the_owner_references_of_its_template() {
         let set = set("Retain", "Delete");
         let spec = set.spec.as_ref().expect("spec");
-        let holder = Holder { set: &set, spec, pod: &Pod::default(), ordinal: 0, condemned: false };
+        let holder = Holder { set: &set, spec, pod: &PodView::default(), ordinal: 0, condemned: false };
 
         for (controller, want) in [(false, "x set"), (true, "x")] {
             let owner = OwnerReference { uid: "x".to_owned(), controller: Some(controller), ..Default::default() };

@@ -3,6 +3,7 @@
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaimVolumeSource, Pod, PodTemplateSpec, Volume};
 use pintle_client::object::controller_reference;
+use pintle_rules::pod_view::PodView;
 
 use super::claims;
 use crate::runtime::pods;
@@ -13,14 +14,14 @@ const POD_INDEX: &str = "apps.kubernetes.io/pod-index";
 const REVISION: &str = "controller-revision-hash";
 
 /// The ordinal of `pod`, if it has a name that the set named `set` gives.
-pub(super) fn ordinal(set: &str, pod: &Pod) -> Option<i64> {
+pub(super) fn ordinal(set: &str, pod: &PodView) -> Option<i64> {
     let digits = pod.metadata.name.as_deref()?.strip_prefix(set)?.strip_prefix('-')?;
     let ordinal: u32 = digits.parse().ok()?;
     (ordinal.to_string() == digits).then_some(i64::from(ordinal))
 }
 
 /// The name of the revision that `pod` was made from.
-pub(super) fn revision(pod: &Pod) -> &str {
+pub(super) fn revision(pod: &PodView) -> &str {
     pod.metadata.labels.as_ref().and_then(|labels| labels.get(REVISION)).map_or("", String::as_str)
 }
 
@@ -74,27 +75,30 @@ fn mount(pod: &mut Pod, set: &StatefulSet, spec: &StatefulSetSpec, ordinal: i64)
     inner.volumes = Some(volumes).filter(|volumes| !volumes.is_empty());
 }
 
-/// Returns the pod with its identity restored, or `None` if it is intact. An adopted pod may lack its label or its
-/// volumes.
-pub(super) fn repaired(pod: &Pod, set: &StatefulSet, spec: &StatefulSetSpec, ordinal: i64) -> Option<Pod> {
-    let label = pod.metadata.labels.as_ref().and_then(|labels| labels.get(POD_NAME));
-    let named = label == pod.metadata.name.as_ref();
-    let mounted = has_claims(pod, set, spec, ordinal);
-    if named && mounted {
-        return None;
-    }
-    let mut pod = pod.clone();
-    if !named {
-        mark(&mut pod, ordinal);
-    }
-    if !mounted {
-        mount(&mut pod, set, spec, ordinal);
-    }
-    Some(pod)
+/// An adopted pod may lack its label or its volumes.
+pub(super) fn is_intact(pod: &PodView, set: &StatefulSet, spec: &StatefulSetSpec, ordinal: i64) -> bool {
+    has_name_label(pod) && has_claims(pod, set, spec, ordinal)
 }
 
-fn has_claims(pod: &Pod, set: &StatefulSet, spec: &StatefulSetSpec, ordinal: i64) -> bool {
-    let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default();
+/// Returns the pod with its identity restored.
+pub(super) fn repaired(pod: &Pod, set: &StatefulSet, spec: &StatefulSetSpec, ordinal: i64) -> Pod {
+    let view = PodView::from(pod);
+    let mut pod = pod.clone();
+    if !has_name_label(&view) {
+        mark(&mut pod, ordinal);
+    }
+    if !has_claims(&view, set, spec, ordinal) {
+        mount(&mut pod, set, spec, ordinal);
+    }
+    pod
+}
+
+fn has_name_label(pod: &PodView) -> bool {
+    pod.metadata.labels.as_ref().and_then(|labels| labels.get(POD_NAME)) == pod.metadata.name.as_ref()
+}
+
+fn has_claims(pod: &PodView, set: &StatefulSet, spec: &StatefulSetSpec, ordinal: i64) -> bool {
+    let volumes = pod.volumes();
     spec.volume_claim_templates.iter().flatten().all(|template| {
         let volume = volumes.iter().find(|volume| Some(&volume.name) == template.metadata.name.as_ref());
         let source = volume.and_then(|volume| volume.persistent_volume_claim.as_ref());
@@ -109,7 +113,7 @@ mod tests {
 
     #[track_caller]
     fn check(pod: &str, want: Option<i64>) {
-        let pod: Pod = serde_json::from_value(json!({"metadata": {"name": pod}})).expect("pod");
+        let pod: PodView = serde_json::from_value(json!({"metadata": {"name": pod}})).expect("pod");
         assert_eq!(ordinal("web", &pod), want);
     }
 
@@ -135,7 +139,7 @@ mod tests {
         let set: StatefulSet = serde_json::from_value(set).expect("set");
         let spec = set.spec.as_ref().expect("spec");
         let mut pod = new_pod(&set, spec, &spec.template, "web-abc", 3);
-        assert_eq!(repaired(&pod, &set, spec, 3), None);
+        assert!(is_intact(&PodView::from(&pod), &set, spec, 3));
         let shown = serde_json::to_value(&pod).expect("json");
         assert_eq!(shown["spec"]["hostname"], "web-3");
         assert_eq!(shown["spec"]["subdomain"], "nginx");
@@ -145,6 +149,7 @@ mod tests {
         assert_eq!(shown["metadata"]["labels"], labels);
         let whole = pod.clone();
         pod.metadata.labels.as_mut().expect("labels").remove(POD_NAME);
-        assert_eq!(repaired(&pod, &set, spec, 3), Some(whole));
+        assert!(!is_intact(&PodView::from(&pod), &set, spec, 3));
+        assert_eq!(repaired(&pod, &set, spec, 3), whole);
     }
 }

@@ -15,9 +15,10 @@ mod work;
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet, StatefulSetSpec, StatefulSetStatus};
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use pintle_client::object::controller_of;
 use pintle_client::{Index, Key, LabelQuery, SharedReflector};
+use pintle_rules::pod_view::PodView;
 use pintle_rules::selector::InvalidOperator;
 
 use crate::history::{self, RevisionSource};
@@ -71,7 +72,7 @@ impl StatefulSets {
         key: &Key,
         set: &StatefulSet,
         spec: &StatefulSetSpec,
-        own: &[Arc<Pod>],
+        own: &[Arc<PodView>],
         lead: &Lead,
     ) -> Result<(), ReconcileError> {
         let before = set.status.clone().unwrap_or_default();
@@ -112,7 +113,7 @@ fn expired(
     spec: &StatefulSetSpec,
     revisions: &[Arc<ControllerRevision>],
     in_status: [&str; 2],
-    own: &[Arc<Pod>],
+    own: &[Arc<PodView>],
 ) -> Vec<Arc<ControllerRevision>> {
     let live = |revision: &ControllerRevision| {
         let name = revision.metadata.name.as_deref().unwrap_or_default();
@@ -203,7 +204,7 @@ mod tests {
             Arc::new(serde_json::from_value(json!({"metadata": {"name": name}, "revision": 1})).expect("revision"))
         });
         let pod = json!({"metadata": {"labels": {"controller-revision-hash": "a"}}});
-        let own: [Arc<Pod>; 1] = [Arc::new(serde_json::from_value(pod).expect("pod"))];
+        let own: [Arc<PodView>; 1] = [Arc::new(serde_json::from_value(pod).expect("pod"))];
         for (limit, want) in [(None, ""), (Some(2), ""), (Some(1), "b"), (Some(0), "b c")] {
             let spec = StatefulSetSpec { revision_history_limit: limit, ..StatefulSetSpec::default() };
             let expired = expired(&spec, &all, ["d", "e"], &own);
@@ -235,6 +236,6 @@ mod tests {
         controller.publish(&key, &stale, StatefulSetStatus::default(), &server.lead).await.expect("written");
         controller.pods.owners.apply(stale);
         controller.reconcile(&key, &server.lead).await.expect("skipped");
-        assert_eq!(server.take_writes(), ["PUT /apis/apps/v1/namespaces/ns/statefulsets/web/status"]);
+        assert_eq!(server.take_writes(), ["PATCH /apis/apps/v1/namespaces/ns/statefulsets/web/status"]);
     }
 }

@@ -4,24 +4,30 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec, StatefulSetStatus};
-use k8s_openapi::api::core::v1::Pod;
+use pintle_rules::pod_view::PodView;
 
 use super::identity;
 use crate::runtime::pods;
 
 /// Counts the pods of `set`. `revisions` are the names of the current and the update revision.
-pub(super) fn count(set: &StatefulSet, own: &[Arc<Pod>], revisions: (&str, &str), now: Timestamp) -> StatefulSetStatus {
+pub(super) fn count(
+    set: &StatefulSet,
+    own: &[Arc<PodView>],
+    revisions: (&str, &str),
+    now: Timestamp,
+) -> StatefulSetStatus {
     let min_ready_seconds = set.spec.as_ref().and_then(|spec| spec.min_ready_seconds).unwrap_or(0);
-    let of =
-        |holds: &dyn Fn(&Pod) -> bool| i32::try_from(own.iter().filter(|pod| holds(pod)).count()).unwrap_or(i32::MAX);
-    let is_ready = |pod: &Pod| pods::phase(pod) == "Running" && pods::is_ready(pod);
-    let runs = |pod: &Pod, name: &str| pod.metadata.deletion_timestamp.is_none() && identity::revision(pod) == name;
+    let of = |holds: &dyn Fn(&PodView) -> bool| {
+        i32::try_from(own.iter().filter(|pod| holds(pod)).count()).unwrap_or(i32::MAX)
+    };
+    let is_ready = |pod: &PodView| pod.phase() == "Running" && pod.is_ready();
+    let runs = |pod: &PodView, name: &str| pod.metadata.deletion_timestamp.is_none() && identity::revision(pod) == name;
     let before = set.status.as_ref();
     let (current, update) = revisions;
     StatefulSetStatus {
         replicas: of(&|_| true),
         ready_replicas: Some(of(&is_ready)),
-        available_replicas: Some(of(&|pod| is_ready(pod) && pods::is_available(pod, min_ready_seconds, now))),
+        available_replicas: Some(of(&|pod| is_ready(pod) && pods::has_been_ready_for(pod, min_ready_seconds, now))),
         current_replicas: Some(of(&|pod| runs(pod, current))),
         updated_replicas: Some(of(&|pod| runs(pod, update))),
         current_revision: Some(current.to_owned()),

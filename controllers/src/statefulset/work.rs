@@ -7,12 +7,14 @@ use kube::Api;
 use kube::api::PostParams;
 use pintle_client::Key;
 use pintle_client::object::{controller_of, reference};
+use pintle_rules::pod_view::PodView;
 
 use super::plan::{Act, Plan, Step};
 use super::{StatefulSets, claims, identity, status};
 use crate::limits;
 use crate::runtime::{
-    Lead, ReconcileError, api, is_already_exists, is_conflict, is_not_found, is_terminating, message, pods,
+    Lead, ReconcileError, api, is_already_exists, is_conflict, is_not_found, is_terminating, message, update,
+    update_status,
 };
 
 impl StatefulSets {
@@ -43,12 +45,12 @@ impl StatefulSets {
         let name = step.pod.metadata.name.as_deref().unwrap_or_default();
         let verb = match step.act {
             Act::Keep | Act::Update => "Update",
-            Act::Create => "Create",
+            Act::Create(_) => "Create",
             Act::Delete => "Delete",
         };
         // If another pod has the name, the existing PVCs are that pod's, and must not be deleted with this set.
         let (after, before): (Vec<&claims::Write>, Vec<&claims::Write>) =
-            step.claims.iter().partition(|write| step.act == Act::Create && is_adoption(write, set));
+            step.claims.iter().partition(|write| matches!(step.act, Act::Create(_)) && is_adoption(write, set));
         for write in before {
             if let Err(error) = self.see_to_claim(key, set, name, write, lead).await {
                 if step.act == Act::Delete {
@@ -60,9 +62,9 @@ impl StatefulSets {
                 return Err(error);
             }
         }
-        let done = match step.act {
+        let done = match &step.act {
             Act::Keep => return Ok(()),
-            Act::Create => self.pods.send_create(key, &step.pod, lead).await.map(drop),
+            Act::Create(pod) => self.pods.send_create(key, pod, lead).await.map(drop),
             Act::Update => repair(key, set, name, lead).await,
             Act::Delete => self.pods.send_delete(key, &step.pod, lead).await,
         };
@@ -127,9 +129,9 @@ impl StatefulSets {
                     }
                 }
             }
-            claims::Write::Update(claim) => {
-                let name = of(claim);
-                let written = stored.replace(&name, &PostParams::default(), claim).await;
+            claims::Write::Update { old, new } => {
+                let name = of(new);
+                let written = update(&stored, old, new).await;
                 written.map(drop).map_err(api(format!("could not update claim {name} for delete policy ownerRefs")))
             }
             claims::Write::Wait(name) => Err(going(name)),
@@ -171,15 +173,15 @@ impl StatefulSets {
         }
         let sets: Api<StatefulSet> = Api::namespaced(lead.client.clone(), &key.namespace);
         let changed = StatefulSet { status: Some(new), ..set.clone() };
-        let mut result = sets.replace_status(&key.name, &PostParams::default(), &changed).await;
+        let mut result = update_status(&sets, set, &changed).await;
         // If the template has just changed, no later plan could tell that this rollout has completed.
         if result.as_ref().is_err_and(is_conflict)
             && let Ok(stored) = sets.get(&key.name).await
             && stored.metadata.uid == set.metadata.uid
             && stored.status == set.status
         {
-            let changed = StatefulSet { status: changed.status, ..stored };
-            result = sets.replace_status(&key.name, &PostParams::default(), &changed).await;
+            let changed = StatefulSet { status: changed.status, ..stored.clone() };
+            result = update_status(&sets, &stored, &changed).await;
         }
         match result {
             Ok(written) => self.written.note(&written.metadata),
@@ -192,7 +194,7 @@ impl StatefulSets {
 
 /// True if `write` makes `set` the controller of an existing PVC.
 fn is_adoption(write: &claims::Write, set: &StatefulSet) -> bool {
-    let claims::Write::Update(claim) = write else { return false };
+    let claims::Write::Update { new: claim, .. } = write else { return false };
     controller_of(&claim.metadata).is_some_and(|owner| Some(&owner.uid) == set.metadata.uid.as_ref())
 }
 
@@ -213,7 +215,7 @@ fn ordinal_batch_length(set: &StatefulSet, steps: &[Step]) -> usize {
     let start = spec.ordinals.as_ref().and_then(|ordinals| ordinals.start).map_or(0, i64::from);
     let batch_of = |step: &Step| {
         let position = identity::ordinal(name, &step.pod)? - start + 1;
-        let is_disruptive = step.act == Act::Delete && !pods::is_finished(&step.pod);
+        let is_disruptive = step.act == Act::Delete && !step.pod.is_finished();
         if is_disruptive || position > i64::from(spec.replicas.unwrap_or(1)) {
             return None;
         }
@@ -229,11 +231,12 @@ fn ordinal_batch_length(set: &StatefulSet, steps: &[Step]) -> usize {
 async fn repair(key: &Key, set: &StatefulSet, name: &str, lead: &Lead) -> Result<(), kube::Error> {
     let pods: Api<Pod> = Api::namespaced(lead.client.clone(), &key.namespace);
     let pod = pods.get(name).await?;
-    let (Some(spec), Some(ordinal)) = (&set.spec, identity::ordinal(&key.name, &pod)) else { return Ok(()) };
-    match identity::repaired(&pod, set, spec, ordinal) {
-        Some(whole) => pods.replace(name, &PostParams::default(), &whole).await.map(drop),
-        None => Ok(()),
+    let view = PodView::from(&pod);
+    let (Some(spec), Some(ordinal)) = (&set.spec, identity::ordinal(&key.name, &view)) else { return Ok(()) };
+    if identity::is_intact(&view, set, spec, ordinal) {
+        return Ok(());
     }
+    update(&pods, &pod, &identity::repaired(&pod, set, spec, ordinal)).await.map(drop)
 }
 
 #[cfg(test)]
@@ -260,10 +263,14 @@ mod tests {
             let (server, seen) = (server.clone(), Arc::clone(&seen));
             async move {
                 assert_eq!(request.uri().path(), "/api/v1/namespaces/ns/pods/web-3");
-                let put = request.method() == http::Method::PUT;
+                let is_patch = request.method() == http::Method::PATCH;
                 let body = request.into_body().collect_bytes().await?;
-                let response = if put { serde_json::from_slice::<Value>(&body)? } else { server };
-                if put {
+                let response = if is_patch {
+                    fake_api::patched(&server, &serde_json::from_slice::<Value>(&body)?)
+                } else {
+                    server
+                };
+                if is_patch {
                     seen.lock().push(response.clone());
                 }
                 Ok::<_, tower::BoxError>(http::Response::new(Body::from(response.to_string().into_bytes())))
@@ -285,7 +292,7 @@ mod tests {
 
     #[test]
     fn deletions_do_not_share_a_batch_with_earlier_creations() {
-        let acts = [Act::Create, Act::Create, Act::Delete, Act::Delete];
+        let acts = [Act::Create(Box::default()), Act::Create(Box::default()), Act::Delete, Act::Delete];
         let steps = acts.map(|act| Step { claims: Vec::new(), pod: Arc::default(), act });
         assert_eq!([batch_length(&steps, 1), batch_length(&steps, 4), batch_length(&steps[2..], 4)], [1, 2, 2]);
     }
@@ -295,8 +302,13 @@ mod tests {
         let set: StatefulSet = serde_json::from_value(json!({"metadata": {"name": "web", "uid": "set"}})).expect("set");
         let owner = pintle_client::object::controller_reference(&set);
         let claim = json!({"metadata": {"name": "data-web-0", "ownerReferences": [owner]}});
-        let write = claims::Write::Update(serde_json::from_value(claim).expect("claim"));
-        let step = Step { claims: vec![write], pod: Arc::default(), act: Act::Create };
+        let write = {
+            let new: Box<PersistentVolumeClaim> = serde_json::from_value(claim).expect("claim");
+            let mut old = new.clone();
+            old.metadata.owner_references = None;
+            claims::Write::Update { old: old.into(), new }
+        };
+        let step = Step { claims: vec![write], pod: Arc::default(), act: Act::Create(Box::default()) };
         let controller = StatefulSets::new(&fake_api::context());
         let key = Key::new("ns", "web");
         let create = "POST /api/v1/namespaces/ns/pods";
@@ -307,7 +319,7 @@ mod tests {
 
         let free = FakeApi::new(|_, _| ok());
         controller.take(&key, &set, &step, &free.lead).await.expect("created");
-        assert_eq!(free.take_writes(), [create, "PUT /api/v1/namespaces/ns/persistentvolumeclaims/data-web-0"]);
+        assert_eq!(free.take_writes(), [create, "PATCH /api/v1/namespaces/ns/persistentvolumeclaims/data-web-0"]);
     }
 
     #[tokio::test]
@@ -315,8 +327,8 @@ mod tests {
         let set = json!({"metadata": {"name": "web"}, "spec": {"replicas": 5, "selector": {}, "template": {}}});
         let set: StatefulSet = serde_json::from_value(set).expect("set");
         let steps = ["web-1", "web-2", "web-3"].map(|name| {
-            let pod: Pod = serde_json::from_value(json!({"metadata": {"name": name}})).expect("pod");
-            Step { claims: Vec::new(), pod: Arc::new(pod), act: Act::Create }
+            let pod: PodView = serde_json::from_value(json!({"metadata": {"name": name}})).expect("pod");
+            Step { claims: Vec::new(), pod: Arc::new(pod), act: Act::Create(Box::default()) }
         });
         let plan = Plan { steps: steps.into(), together: true, status: StatefulSetStatus::default(), replaced: 0 };
         let server = FakeApi::new(|_, _| failure(403, "Forbidden"));

@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
 use kube::ResourceExt;
 use pintle_client::attachments::parse_unique_name;
 use pintle_client::reflector::Quarantined;
 use pintle_client::{Index, Key, Reflectors, SharedReflector};
-use pintle_rules::claims::{self, claims_of};
+use pintle_rules::claims::{self};
+use pintle_rules::pod_view::PodView;
 
 use super::disk;
 use super::plan::{self, Need, NodeVolumes};
@@ -24,8 +25,8 @@ pub(super) struct Caches {
     claims: SharedReflector<PersistentVolumeClaim>,
     drivers: SharedReflector<CSIDriver>,
     /// Only the pods that may need an attachment.
-    pods_by_node: Index<Pod>,
-    pods_by_claim: Index<Pod>,
+    pods_by_node: Index<PodView>,
+    pods_by_claim: Index<PodView>,
     volumes_by_disk: Index<PersistentVolume>,
     nodes_by_disk: Index<Node>,
     attachments_by_node: Index<VolumeAttachment>,
@@ -35,14 +36,14 @@ pub(super) struct Caches {
 
 impl Caches {
     pub fn new(reflectors: &Reflectors) -> Self {
-        let pods = reflectors.of::<Pod>();
+        let pods = reflectors.of::<PodView>();
         let nodes = reflectors.of::<Node>();
         let volumes = reflectors.of::<PersistentVolume>();
         let attachments = reflectors.of::<VolumeAttachment>();
         let listed = |node: &Node| plan::listed(node).iter().map(|entry| entry.name.clone()).collect::<Vec<_>>();
         Self {
             pods_by_node: Index::new(&pods, node_of),
-            pods_by_claim: Index::new(&pods, |pod| claims_of(pod).into_keys().map(|claim| claim.to_string())),
+            pods_by_claim: Index::new(&pods, |pod| pod.claims().into_keys().map(|claim| claim.to_string())),
             volumes_by_disk: Index::new(&volumes, disk::of_persistent),
             nodes_by_disk: Index::new(&nodes, listed),
             attachments_by_node: Index::new(&attachments, |one| [one.spec.node_name.clone()]),
@@ -59,7 +60,7 @@ impl Caches {
 
     /// Enqueues the nodes whose volumes a change may affect.
     pub fn watch(self: &Arc<Self>, intake: &Intake) {
-        intake.mapped(&self.reflectors.of::<Pod>(), |pod| node_of(pod).map(Key::cluster));
+        intake.mapped(&self.reflectors.of::<PodView>(), |pod| node_of(pod).map(Key::cluster));
         intake.mapped(&self.attachments, |attachment| [Key::cluster(attachment.spec.node_name.clone())]);
 
         let caches = Arc::clone(self);
@@ -147,10 +148,10 @@ impl Caches {
                 need.pods.push(Arc::clone(&pod));
             };
 
-            for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
+            for volume in pod.volumes() {
                 add(disk::of_inline(volume), volume.name.clone(), false);
             }
-            for (claim, is_ephemeral) in claims_of(&pod) {
+            for (claim, is_ephemeral) in pod.claims() {
                 match self.bound_volume(&claim, is_ephemeral, &pod) {
                     Some(volume) => add(disk::of_persistent(&volume), volume.name_any(), plan::is_exclusive(&volume)),
                     None => unresolved.push(claim),
@@ -160,8 +161,8 @@ impl Caches {
         (needs, unresolved)
     }
 
-    fn bound_volume(&self, claim: &Key, is_ephemeral: bool, pod: &Pod) -> Option<Arc<PersistentVolume>> {
-        let claim = self.claims.get(claim).filter(|claim| !is_ephemeral || claims::is_made_for(claim, pod))?;
+    fn bound_volume(&self, claim: &Key, is_ephemeral: bool, pod: &PodView) -> Option<Arc<PersistentVolume>> {
+        let claim = self.claims.get(claim).filter(|claim| !is_ephemeral || pod.controls(&claim.metadata))?;
         let volume = self.volumes.get(&Key::cluster(claims::volume_name(&claim)?))?;
         let is_bound = claim.status.as_ref()?.phase.as_deref() == Some("Bound");
         (is_bound && claims::is_reserved_for(&volume, &claim)).then_some(volume)
@@ -187,9 +188,9 @@ impl Caches {
 }
 
 /// The node of a pod that may need an attachment.
-fn node_of(pod: &Pod) -> Option<String> {
+fn node_of(pod: &PodView) -> Option<String> {
     let spec = pod.spec.as_ref()?;
-    let has_disk = spec.volumes.iter().flatten().any(|volume| {
+    let has_disk = spec.volumes.iter().any(|volume| {
         volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some() || disk::of_inline(volume).is_some()
     });
     if !has_disk || is_terminated(pod) {

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{AttachedVolume, Node, PersistentVolume, Pod};
+use k8s_openapi::api::core::v1::{AttachedVolume, Node, PersistentVolume};
 use k8s_openapi::api::storage::v1::VolumeAttachment;
 use kube::ResourceExt;
 use pintle_client::attachments::parse_unique_name;
+use pintle_rules::pod_view::PodView;
 
 use super::disk;
 #[doc(hidden)]
@@ -24,7 +25,7 @@ pub(super) struct Need {
     /// The name of the PV, or of the pod's inline volume.
     pub volume: String,
     pub is_exclusive: bool,
-    pub pods: Vec<Arc<Pod>>,
+    pub pods: Vec<Arc<PodView>>,
 }
 
 /// The volumes of one node, by [attachment id](disk::attachment_id).
@@ -98,7 +99,7 @@ pub(crate) fn is_generated_name(name: &str) -> bool {
 }
 
 /// Tells `pod` that another node has its volume. Only the `users` in its own namespace are named.
-pub(super) fn waiting_message(volume: &str, pod: &Pod, users: &[Arc<Pod>]) -> String {
+pub(super) fn waiting_message(volume: &str, pod: &PodView, users: &[Arc<PodView>]) -> String {
     let visible = users.iter().filter(|user| user.metadata.namespace == pod.metadata.namespace);
     let names: Vec<&str> = visible.filter_map(|user| user.metadata.name.as_deref()).collect();
     let reason = match (names.join(", ").as_str(), users.len() - names.len()) {

@@ -1,7 +1,8 @@
 //! The controller against a server that stores Nodes. It rejects writes to the node `denied`.
 
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use pintle_base::clock;
+use pintle_rules::pod_view::PodView;
 use serde_json::{Value, from_value};
 
 use super::*;
@@ -61,7 +62,7 @@ impl World {
 
         let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": name}}]);
         let pod = json!({"metadata": metadata, "spec": {"nodeName": name, "volumes": volumes}});
-        self.context.reflectors.of::<Pod>().apply(from_value(pod).expect("a pod"));
+        self.context.reflectors.of::<PodView>().apply(from_value(pod).expect("a pod"));
     }
 
     /// A new node with a pod, whose PV has the source in `spec`.

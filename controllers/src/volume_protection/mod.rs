@@ -8,7 +8,7 @@
 pub mod plan;
 mod unused;
 
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::VolumeAttributesClass;
 use kube::Api;
 use kube::api::ListParams;
@@ -16,6 +16,7 @@ use kube::core::NamespaceResourceScope;
 use pintle_client::json::Lenient;
 use pintle_client::reflector::Reflected;
 use pintle_client::{Key, SharedReflector};
+use pintle_rules::pod_view::PodView;
 
 use self::plan::Need;
 pub(crate) use self::unused::UnusedClaims;
@@ -26,7 +27,7 @@ use crate::runtime::{
 /// Protects PVCs that pods use.
 pub struct Claims {
     claims: SharedReflector<PersistentVolumeClaim>,
-    pods: SharedReflector<Pod>,
+    pods: SharedReflector<PodView>,
 }
 
 impl Claims {
@@ -40,7 +41,7 @@ impl Controller for Claims {
 
     fn watch(&self, intake: &Intake) {
         intake.every(&self.claims);
-        intake.mapped(&self.pods, |pod| plan::claims_of(pod).into_keys().collect::<Vec<_>>());
+        intake.mapped(&self.pods, |pod| pod.claims().into_keys().collect::<Vec<_>>());
     }
 
     fn all(&self) -> Vec<Key> {
@@ -59,7 +60,7 @@ impl Controller for Claims {
         if self.pods.in_namespace(&key.namespace).iter().any(|pod| protects(pod, &claim, key)) {
             return Ok(Outcome::Done);
         }
-        let pods: Api<Lenient<Pod>> = namespaced(lead, key);
+        let pods: Api<Lenient<PodView>> = namespaced(lead, key);
         let pods = pods.list(&ListParams::default()).await.map_err(api("list the pods of a claim"))?;
         if pods.items.iter().any(|Lenient(pod)| protects(pod, &claim, key)) {
             return Ok(Outcome::After(plan::AGAIN));
@@ -68,17 +69,17 @@ impl Controller for Claims {
     }
 }
 
-fn protects(pod: &Pod, claim: &PersistentVolumeClaim, key: &Key) -> bool {
-    plan::uses(pod, key) && may_mount(pod, claim, key)
+fn protects(pod: &PodView, claim: &PersistentVolumeClaim, key: &Key) -> bool {
+    plan::holds_claim(pod, key) && may_mount(pod, claim, key)
 }
 
 /// A pod never mounts another's PVC that merely has the name of its ephemeral volume.
-fn may_mount(pod: &Pod, claim: &PersistentVolumeClaim, key: &Key) -> bool {
-    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+fn may_mount(pod: &PodView, claim: &PersistentVolumeClaim, key: &Key) -> bool {
+    let volumes = pod.volumes().iter();
     let is_named = volumes
         .filter_map(|volume| volume.persistent_volume_claim.as_ref())
         .any(|source| source.claim_name == key.name);
-    is_named || pintle_rules::claims::is_made_for(claim, pod)
+    is_named || pod.controls(&claim.metadata)
 }
 
 fn namespaced<K: Reflected + kube::Resource<Scope = NamespaceResourceScope>>(lead: &Lead, key: &Key) -> Api<K> {
@@ -200,7 +201,7 @@ mod tests {
             context.reflectors.of::<PersistentVolumeClaim>().apply(serde_json::from_value(claim).expect("a PVC"));
             let pod = json!({"metadata": {"namespace": "ns", "name": "p", "deletionTimestamp": deleted},
                 "spec": {"volumes": [volume]}});
-            context.reflectors.of::<Pod>().apply(serde_json::from_value(pod).expect("a pod"));
+            context.reflectors.of::<PodView>().apply(serde_json::from_value(pod).expect("a pod"));
 
             let api = FakeApi::new(|_, _| fake_api::ok());
             controller.reconcile(&Key::new("ns", "p-v"), &api.lead).await.expect("reconciled");

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use pintle_client::Key;
-pub use pintle_rules::claims::claims_of;
+use pintle_rules::pod_view::PodView;
+
+pub use crate::compat::pods::volume_protection::*;
 
 pub const CLAIM: &str = "kubernetes.io/pvc-protection";
 pub const VOLUME: &str = "kubernetes.io/pv-protection";
@@ -33,13 +35,12 @@ pub fn need(meta: &ObjectMeta, finalizer: &str) -> Need {
 
 /// True if the pod blocks the deletion of the PVC. An unscheduled pod does not: it will wait for another PVC of that
 /// name.
-pub fn uses(pod: &Pod, claim: &Key) -> bool {
-    let placed = pod.spec.as_ref().is_some_and(|spec| spec.node_name.as_ref().is_some_and(|name| !name.is_empty()));
+pub(crate) fn holds_claim(pod: &PodView, claim: &Key) -> bool {
     // The node has finished with a pod whose grace period is 0. Its ephemeral PVC must not wait for the pod then,
     // because the pod may be waiting for the PVC.
     let is_shut_down =
         pod.metadata.deletion_timestamp.is_some() && pod.metadata.deletion_grace_period_seconds == Some(0);
-    placed && claims_of(pod).get(claim).is_some_and(|own| !own || !is_shut_down)
+    pod.node().is_some() && pod.claims().get(claim).is_some_and(|own| !own || !is_shut_down)
 }
 
 pub fn is_bound(volume: &PersistentVolume) -> bool {
@@ -87,7 +88,7 @@ mod tests {
             let deleted = grace.map(|_| "2026-01-01T00:00:00Z");
             let metadata = json!({"namespace": "a", "name": "data", "deletionTimestamp": deleted, "deletionGracePeriodSeconds": grace});
             let pod = json!({"metadata": metadata, "spec": {"containers": [], "nodeName": node, "volumes": [volume]}});
-            super::uses(&serde_json::from_value(pod).expect("pod"), &claim)
+            super::holds_claim(&serde_json::from_value(pod).expect("pod"), &claim)
         };
         let named = |claim: &str| json!({"name": "v", "persistentVolumeClaim": {"claimName": claim}});
         assert!(uses(named("data"), Some("n"), None));
@@ -101,7 +102,7 @@ mod tests {
             json!({"metadata": {"namespace": "a", "name": "data", "deletionTimestamp": "2026-01-01T00:00:00Z",
             "deletionGracePeriodSeconds": grace}, "spec": {"containers": [], "nodeName": "n", "volumes": [own()]}})
         };
-        let uses = |grace| super::uses(&serde_json::from_value(pod(grace)).expect("pod"), &claim);
+        let uses = |grace| super::holds_claim(&serde_json::from_value(pod(grace)).expect("pod"), &claim);
         assert_eq!((uses(30), uses(0)), (true, false));
     }
 

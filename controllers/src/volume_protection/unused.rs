@@ -1,29 +1,29 @@
 //! Maintains the `Unused` condition of bound PVCs. Its `lastTransitionTime` tells since when no pod has used one.
 
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use pintle_client::object::time_now;
 use pintle_client::reflector::Index;
 use pintle_client::{Key, SharedReflector};
-use pintle_rules::claims::claims_of;
+use pintle_rules::pod_view::PodView;
 use serde_json::json;
 
 use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, is_not_found, pods};
 
 pub(crate) struct UnusedClaims {
     claims: SharedReflector<PersistentVolumeClaim>,
-    pods: SharedReflector<Pod>,
+    pods: SharedReflector<PodView>,
     /// The pods that have not terminated, by the keys of their PVCs.
-    users: Index<Pod>,
+    users: Index<PodView>,
 }
 
 impl UnusedClaims {
     pub(crate) fn new(context: &Context) -> Self {
-        let all: SharedReflector<Pod> = context.reflectors.of();
+        let all: SharedReflector<PodView> = context.reflectors.of();
         let users = Index::new(&all, |pod| {
             let is_terminated = pods::is_terminated(pod);
-            claims_of(pod).into_keys().filter(move |_| !is_terminated).map(|claim| claim.to_string())
+            pod.claims().into_keys().filter(move |_| !is_terminated).map(|claim| claim.to_string())
         });
         Self { claims: context.reflectors.of(), pods: all, users }
     }
@@ -34,7 +34,7 @@ impl Controller for UnusedClaims {
 
     fn watch(&self, intake: &Intake) {
         intake.every(&self.claims);
-        intake.mapped(&self.pods, |pod| claims_of(pod).into_keys());
+        intake.mapped(&self.pods, |pod| pod.claims().into_keys());
     }
 
     fn all(&self) -> Vec<Key> {

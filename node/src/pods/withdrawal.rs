@@ -63,7 +63,7 @@ mod tests {
             mark(pod.status.as_mut().expect("status"));
 
             assert!(!is_ready(&pod));
-            assert_eq!(Withdrawal::of(&pod), expected);
+            assert_eq!(Withdrawal::of(&(&pod).into()), expected);
         }
     }
 }

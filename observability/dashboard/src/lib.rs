@@ -1,6 +1,6 @@
 //! The web dashboard that every server serves, and the few API routes that it needs beside the Kubernetes API.
 //!
-//! [`files`] are its static files, built from `page/`. [`Dashboard`] serves the routes below [`API`] with data that a
+//! [`files`] are its static files, built from `page/`. `Endpoints` serves the routes below [`API`] with data that a
 //! browser should not compute from whole lists, or cannot get from the Kubernetes API: counts, members, store keys and
 //! diagnoses. Invariants: a [`Visitor`] sees nothing that their permissions would not let them read by other means, and
 //! every response is bounded (`limits`).
@@ -16,16 +16,18 @@ mod overview;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::Node;
 use pintle_api::names;
 use pintle_api::status::Status;
 use pintle_client::SharedReflector;
 use pintle_diagnose::{Depth, ObjectRef};
 use pintle_kinds as _;
 use pintle_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use pintle_rules::pod_view::PodView;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+pub use compat::Dashboard;
 pub use health::health;
 #[doc(hidden)]
 pub use health::health_with_routes;
@@ -94,14 +96,16 @@ pub struct Term {
 /// Looks up a query parameter, which is empty if it is not given.
 pub type Parameters<'a> = &'a (dyn Fn(&str) -> String + Sync);
 
-pub struct Dashboard {
+/// Internal.
+#[doc(hidden)]
+pub struct Endpoints {
     pub servers: Arc<dyn Servers>,
     /// The informer caches of this server's controllers.
-    pub pods: SharedReflector<Pod>,
+    pub pods: SharedReflector<PodView>,
     pub nodes: SharedReflector<Node>,
 }
 
-impl Dashboard {
+impl Endpoints {
     /// Serves `GET` for the path `name` below [`API`].
     ///
     /// # Errors

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Written;
 use pintle_api::amounts::{self, Side};
 use pintle_api::quantity::Quantity;
+use pintle_rules::pod_view::PodView;
 use serde::Serialize;
 use serde_json::json;
 
@@ -38,7 +39,7 @@ struct Load {
 }
 
 /// The nodes whose names contain `search`, from `offset` on.
-pub fn window(nodes: &[Arc<Node>], pods: Option<&[Arc<Pod>]>, search: &str, offset: usize) -> Window {
+pub fn window(nodes: &[Arc<Node>], pods: Option<&[Arc<PodView>]>, search: &str, offset: usize) -> Window {
     let name = |node: &Node| node.metadata.name.clone().unwrap_or_default();
     let found: Vec<&Arc<Node>> = nodes.iter().filter(|node| name(node).contains(search.trim())).collect();
     let shown = found.iter().skip(offset).take(limits::NODES);

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::Node;
 use pintle_client::object::controller_of;
+use pintle_rules::pod_view::PodView;
 use serde::Serialize;
 
 use crate::limits;
@@ -41,7 +42,7 @@ pub struct Nodes {
     unready: Vec<String>,
 }
 
-pub fn pods(all: &[Arc<Pod>]) -> serde_json::Value {
+pub fn pods(all: &[Arc<PodView>]) -> serde_json::Value {
     let mut pods = Pods { total: all.len(), ..Pods::default() };
     let mut groups = BTreeMap::new();
     for pod in all {
@@ -67,7 +68,7 @@ pub fn pods(all: &[Arc<Pod>]) -> serde_json::Value {
 }
 
 /// The pod's state in one word, much as `kubectl get pods` has it.
-fn state(pod: &Pod) -> &str {
+fn state(pod: &PodView) -> &str {
     let Some(status) = &pod.status else { return "Pending" };
     let condition = |kind: &str| status.conditions.iter().flatten().find(|one| one.type_ == kind);
     let containers = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
@@ -106,7 +107,7 @@ mod tests {
 
     use super::*;
 
-    fn pod(name: &str, owner: &str, status: &Value) -> Arc<Pod> {
+    fn pod(name: &str, owner: &str, status: &Value) -> Arc<PodView> {
         let owner = json!({"apiVersion": "v1", "kind": "K", "name": owner, "uid": owner, "controller": true});
         let pod = json!({"metadata": {"namespace": "a", "name": name, "ownerReferences": [owner]}, "status": status});
         Arc::new(serde_json::from_value(pod).expect("a pod"))

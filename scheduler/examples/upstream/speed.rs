@@ -18,6 +18,7 @@ use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use kube::client::Body;
 use pintle_base::{clock, task};
 use pintle_client::{Clients, Key, LeaderGate, Leadership, Reflectors, SharedReflector};
+use pintle_rules::pod_view::PodView;
 use pintle_scheduler::Options;
 use pintle_scheduler::framework::Sources;
 use serde::Deserialize;
@@ -79,7 +80,7 @@ async fn measure(workload: Workload) -> Result<(f64, f64), Failure> {
     objects::start_reflectors(&sources);
     clock::timeout(TIMEOUT, reflectors.ready()).await.map_err(|_| "the reflectors got no lists")?;
     objects::apply(&sources, workload.set_up)?;
-    let pods = reflectors.of::<Pod>();
+    let pods = reflectors.of::<PodView>();
     let (bindings, mut bound) = mpsc::channel(count + 1);
     group.spawn_until_stopped("pods", apply_writes(written, pods.clone(), bindings));
     leadership.send_replace(Leadership { leading: true, term: 1 });
@@ -92,9 +93,13 @@ async fn measure(workload: Workload) -> Result<(f64, f64), Failure> {
 }
 
 /// Creates the pods and waits until all are bound.
-async fn place(new: Vec<Pod>, pods: &SharedReflector<Pod>, bound: &mut mpsc::Receiver<bool>) -> Result<(), Failure> {
+async fn place(
+    new: Vec<Pod>,
+    pods: &SharedReflector<PodView>,
+    bound: &mut mpsc::Receiver<bool>,
+) -> Result<(), Failure> {
     let count = new.len();
-    new.into_iter().for_each(|pod| pods.apply(pod));
+    new.iter().for_each(|pod| pods.apply(pod.into()));
     for _ in 0..count {
         if !clock::timeout(TIMEOUT, bound.recv()).await.ok().flatten().ok_or("pods are left unbound")? {
             return Err("a pod is bound twice".into());
@@ -131,7 +136,7 @@ async fn respond(request: Request<Body>, writes: mpsc::Sender<(Key, Write)>) -> 
 /// Applies writes to the pods. For each binding, sends to `bindings` whether it was the pod's first.
 async fn apply_writes(
     mut written: mpsc::Receiver<(Key, Write)>,
-    pods: SharedReflector<Pod>,
+    pods: SharedReflector<PodView>,
     bindings: mpsc::Sender<bool>,
 ) {
     while let Some((key, write)) = written.recv().await {
@@ -157,7 +162,7 @@ async fn apply_writes(
 }
 
 /// Merges the fields of a status that a scheduler writes.
-fn patch(pod: &mut Pod, change: &Value) {
+fn patch(pod: &mut PodView, change: &Value) {
     let status = pod.status.get_or_insert_default();
     if let Some(node) = change.get("nominatedNodeName") {
         status.nominated_node_name = node.as_str().map(str::to_owned);

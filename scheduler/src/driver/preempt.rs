@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::api::{DeleteParams, Patch, Preconditions};
 use pintle_base::clock;
 use pintle_base::error::Chain;
-use pintle_client::object::{reference, time_now};
+use pintle_client::object::time_now;
 use serde_json::json;
 
 use super::Term;
@@ -122,7 +122,7 @@ impl Term {
             absent_is_fine(deleted, &stored, victim).await?;
         }
         let message = format!("Preempted by pod {} on node {node}", pod.uid);
-        self.recorder(pod).normal(reference(&*victim.pod), "Preempted", message);
+        self.recorder(pod).normal(victim.reference(), "Preempted", message);
         Ok(())
     }
 

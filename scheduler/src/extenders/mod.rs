@@ -255,11 +255,16 @@ async fn read_whole(client: &kube::Client, pod: &PodInfo) -> Option<Pod> {
     read.ok().filter(|whole| whole.metadata.uid.as_deref() == Some(&pod.uid))
 }
 
-/// The victims of `ways` that can be read, by uid.
+/// The victims of `ways`, by uid. One that cannot be read has only what the cache has.
 async fn read_victims(client: &kube::Client, ways: &[Preemption]) -> Map<String, Pod> {
-    let reads: Vec<_> = ways.iter().flat_map(|way| &way.victims).map(|pod| read_whole(client, pod).boxed()).collect();
-    let read: Vec<Option<Pod>> = stream::iter(reads).buffer_unordered(READS).collect().await;
-    read.into_iter().flatten().filter_map(|pod| Some((pod.metadata.uid.clone()?, pod))).collect()
+    let victims = ways.iter().flat_map(|way| &way.victims);
+    let reads: Vec<_> = victims.map(|victim| read_victim(client, victim).boxed()).collect();
+    stream::iter(reads).buffer_unordered(READS).collect().await
+}
+
+async fn read_victim(client: &kube::Client, victim: &PodInfo) -> (String, Pod) {
+    let pod = read_whole(client, victim).await.unwrap_or_else(|| victim.identified());
+    (victim.uid.clone(), pod)
 }
 
 #[cfg(test)]

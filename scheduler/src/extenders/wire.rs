@@ -63,7 +63,7 @@ pub(super) fn about_nodes(pod: &Pod, items: &[Arc<Node>]) -> RequestBody {
     serde_json::to_vec(&Args { pod, nodes: Some(NodeList { metadata: json!({}), items }), node_names: None })
 }
 
-/// Without `whole`, victims are named by uid. One that `whole` lacks is sent as the cache has it.
+/// Without `whole`, victims are named by uid.
 pub(super) fn about_victims(pod: &Pod, ways: &[Preemption], whole: Option<&Map<String, Pod>>) -> RequestBody {
     serde_json::to_vec(&PreemptionArgs {
         pod,

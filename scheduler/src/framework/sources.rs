@@ -4,9 +4,11 @@ use std::any::{Any, TypeId};
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
+use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use pintle_client::reflector::Reflected;
 use pintle_client::{Reflectors, SharedReflector};
+use pintle_rules::pod_view::PodView;
 
 use super::ClusterEvent;
 
@@ -28,6 +30,20 @@ impl Sources {
     /// have synced.
     pub fn of<K: Reflected>(&self) -> SharedReflector<K> {
         self.shared(|| self.reflectors.as_ref().map_or_else(SharedReflector::detached, Reflectors::of))
+    }
+
+    /// The reflector of pods. Without a cluster, it also gets what is applied to that of whole pods.
+    pub(crate) fn pods(&self) -> SharedReflector<PodView> {
+        if self.reflectors.is_some() {
+            return self.of();
+        }
+        self.shared(|| {
+            let views = SharedReflector::detached();
+            let pods = self.of::<Pod>();
+            pods.list().iter().for_each(|pod| views.apply(PodView::from(&**pod)));
+            pods.forward_direct_changes(views.clone());
+            views
+        })
     }
 
     /// Makes the reflector of kind `K` stay empty instead of watching the API.

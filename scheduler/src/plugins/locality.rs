@@ -8,10 +8,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use parking_lot::RwLock;
 use pintle_base::clock;
 use pintle_client::{Key, ObjectEvent};
+use pintle_rules::pod_view::PodView;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -91,9 +93,9 @@ impl DataLocality {
                 }
             }
         });
-        sources.of::<Pod>().on_event(move |event| {
+        sources.pods().on_event(move |event| {
             let [old, new] = sides(event);
-            if [old, new].into_iter().flatten().any(|pod| caches_of(pod).next().is_some()) {
+            if [old, new].into_iter().flatten().any(|pod| caches_of(&pod.metadata).next().is_some()) {
                 caches.write().change(old, new, clock::unix_seconds());
             }
         });
@@ -123,7 +125,7 @@ impl DataLocality {
 
     fn caches(&self, pod: &PodInfo, _: &Snapshot, nodes: &[Arc<NodeInfo>]) -> Shares {
         let (known, now) = (self.caches.read(), clock::unix_seconds());
-        let names: BTreeSet<&str> = caches_of(&pod.pod).collect();
+        let names: BTreeSet<&str> = caches_of(&pod.pod.metadata).collect();
         let places = |name| (format!("{CACHE_LABEL}{name}"), known.places.get(&Key::new(&pod.key.namespace, name)));
         shares(&names.into_iter().map(places).collect::<Vec<_>>(), nodes, |(label, places), node| {
             let stay = places.and_then(|places| places.get(&node.name));
@@ -197,8 +199,8 @@ fn without_library(name: &str) -> &str {
     name.strip_prefix("library/").unwrap_or(name)
 }
 
-fn caches_of(pod: &Pod) -> impl Iterator<Item = &str> {
-    let text = pod.metadata.annotations.as_ref().and_then(|all| all.get(CACHES));
+fn caches_of(pod: &ObjectMeta) -> impl Iterator<Item = &str> {
+    let text = pod.annotations.as_ref().and_then(|all| all.get(CACHES));
     let names = text.into_iter().flat_map(|text| text.split(',')).take(NAMED).map(str::trim);
     names.filter(|name| (1..=NAME_BYTES).contains(&name.len()))
 }
@@ -225,15 +227,15 @@ impl Caches {
         stay.pods > 0 || stay.left.is_some_and(|left| now.saturating_sub(left) < self.remember)
     }
 
-    fn change(&mut self, old: Option<&Pod>, new: Option<&Pod>, now: i64) {
+    fn change(&mut self, old: Option<&PodView>, new: Option<&PodView>, now: i64) {
         if let Some(new) = new {
-            match is_over(new) {
+            match new.is_finished() {
                 true => finished(new).into_iter().for_each(|end| self.note(new, 0, Some(end.min(now)))),
                 false => self.note(new, 1, None),
             }
         }
-        if let Some(old) = old.filter(|old| !is_over(old)) {
-            self.note(old, -1, new.is_none_or(is_over).then_some(now));
+        if let Some(old) = old.filter(|old| !old.is_finished()) {
+            self.note(old, -1, new.is_none_or(PodView::is_finished).then_some(now));
         }
         while let Some((left, ..)) = self.left.first()
             && (self.left.len() > REMEMBERED || now.saturating_sub(*left) >= self.remember)
@@ -244,10 +246,10 @@ impl Caches {
     }
 
     /// Adds `by` to the count of `pod` on its node, and records when it `left`, if it has.
-    fn note(&mut self, pod: &Pod, by: i32, left: Option<i64>) {
+    fn note(&mut self, pod: &PodView, by: i32, left: Option<i64>) {
         let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref());
         let Some(node) = node.filter(|node| !node.is_empty()) else { return };
-        for name in caches_of(pod) {
+        for name in caches_of(&pod.metadata) {
             let cache = Key::new(pod.metadata.namespace.as_deref().unwrap_or_default(), name);
             let before = self.with_stay(&cache, node, |stay| {
                 stay.pods += by;
@@ -276,12 +278,8 @@ impl Caches {
     }
 }
 
-fn is_over(pod: &Pod) -> bool {
-    matches!(pod.status.as_ref().and_then(|status| status.phase.as_deref()), Some("Succeeded" | "Failed"))
-}
-
 /// When the pod's last container ended.
-fn finished(pod: &Pod) -> Option<i64> {
+fn finished(pod: &PodView) -> Option<i64> {
     let containers = pod.status.as_ref()?.container_statuses.iter().flatten();
     let ends = containers.filter_map(|one| one.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref());
     ends.map(|time| time.0.as_second()).max()
@@ -325,7 +323,7 @@ mod tests {
     use crate::state::Cache;
 
     /// The scores of `wanted` on the nodes `n0`, `n1` and so on, each given by labels and images, which have `pods`.
-    fn scores(args: Value, nodes: &[(Value, &[&str])], pods: &[Pod], wanted: Pod) -> Vec<i64> {
+    fn scores(args: Value, nodes: &[(Value, &[&str])], pods: &[PodView], wanted: PodView) -> Vec<i64> {
         let (sources, mut cache, mut snapshot) = (Sources::default(), Cache::default(), Snapshot::default());
         let points = DataLocality::build(&args, &sources).expect("plugin");
         for (at, (labels, images)) in nodes.iter().enumerate() {
@@ -336,11 +334,11 @@ mod tests {
             sources.of::<Node>().apply(node);
         }
         for pod in pods {
-            cache.set_pod(&Arc::new(PodInfo::new(Arc::new(pod.clone()))));
-            sources.of::<Pod>().apply(pod.clone());
+            cache.set_pod(&Arc::new(PodInfo::of(pod)));
+            sources.pods().apply(pod.clone());
         }
         cache.refresh(&mut snapshot);
-        let (wanted, mut state) = (PodInfo::new(Arc::new(wanted)), CycleState::default());
+        let (wanted, mut state) = (PodInfo::of(&wanted), CycleState::default());
         points.pre_score.expect("point").pre_score(&mut state, &wanted, &snapshot, &snapshot.nodes);
         let plugin = points.score.expect("point");
         let node = |at| snapshot.get(&format!("n{at}")).expect("node");
@@ -348,7 +346,7 @@ mod tests {
         scored.map(|at| plugin.score(&state, &wanted, node(at), &snapshot)).collect()
     }
 
-    fn pod(namespace: &str, node: &str, caches: &str, mut spec: Value) -> Pod {
+    fn pod(namespace: &str, node: &str, caches: &str, mut spec: Value) -> PodView {
         spec["nodeName"] = json!(node);
         let pod = json!({"metadata": {"name": node, "uid": node, "namespace": namespace, "annotations": {CACHES: caches}},
             "spec": spec});
@@ -409,7 +407,7 @@ mod tests {
         let running = pod("ns", "n", "c", json!({}));
         let status = json!({"phase": "Succeeded", "containerStatuses": [{"name": "a",
             "state": {"terminated": {"exitCode": 0, "finishedAt": "1970-01-01T00:16:40Z"}}}]});
-        let ended = Pod { status: serde_json::from_value(status).expect("status"), ..running.clone() };
+        let ended = PodView { status: serde_json::from_value(status).expect("status"), ..running.clone() };
         caches.change(None, Some(&running), 0);
         caches.change(Some(&running), Some(&running), 500);
         assert!(is_warm(&caches, 999));

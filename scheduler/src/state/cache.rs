@@ -135,7 +135,11 @@ impl Cache {
 
     /// Records a bound pod from the watch. Returns the version that was cached before.
     pub fn set_pod(&mut self, pod: &Arc<PodInfo>) -> Option<Arc<PodInfo>> {
-        let node = pod.node()?;
+        self.set_pod_on(pod, pod.node()?)
+    }
+
+    /// As [`set_pod`](Self::set_pod), for a pod that does not name its node.
+    pub(crate) fn set_pod_on(&mut self, pod: &Arc<PodInfo>, node: &str) -> Option<Arc<PodInfo>> {
         let before = self.take(&pod.uid);
         self.put(Arc::clone(pod), node, None);
         self.denominate(&pod.uid);
@@ -207,6 +211,11 @@ impl Cache {
 
     pub fn is_assumed(&self, uid: &str) -> bool {
         self.pods.get(uid).is_some_and(|placed| placed.assumed.is_some())
+    }
+
+    /// The node on which the pod counts.
+    pub(crate) fn node_of(&self, uid: &str) -> Option<&str> {
+        Some(&self.slots[self.pods.get(uid)?.node as usize].info.name)
     }
 
     /// True if the pod counts on a node, assumed or shown.

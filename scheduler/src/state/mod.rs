@@ -1,5 +1,6 @@
 //! The scheduler's cache of pods and nodes, in the form that its plugins compute with.
 
+mod bound;
 mod cache;
 mod index;
 mod node;
@@ -10,6 +11,7 @@ mod snapshot;
 
 #[doc(hidden)]
 pub use crate::compat::state::*;
+pub(crate) use bound::BoundPods;
 pub use cache::Cache;
 pub use index::{Counts, Kind, PodIndex, TermKind};
 pub use node::{NOTES, NodeId, NodeInfo};

@@ -4,11 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Affinity, Pod, PodAffinityTerm, PodSpec, Toleration, TopologySpreadConstraint};
+use k8s_openapi::api::core::v1::{
+    Affinity, ObjectReference, Pod, PodAffinityTerm, PodSpec, Toleration, TopologySpreadConstraint,
+};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use pintle_client::object::reference;
 use pintle_client::{Key, LabelQuery};
 use pintle_rules::claims::claims_of;
 use pintle_rules::placement::{HostPort, NodeQuery, host_ports};
+use pintle_rules::pod_view::PodView;
 
 use super::resources::{Resources, requests};
 
@@ -59,6 +63,7 @@ impl SpreadConstraint {
 /// A pod with the precomputed fields that plugins read.
 #[derive(Clone, Debug)]
 pub struct PodInfo {
+    /// In the running scheduler, a bound pod has only what it has in common with its replicas here.
     pub pod: Arc<Pod>,
     pub key: Key,
     pub uid: String,
@@ -123,6 +128,24 @@ impl PodInfo {
             spread: spread_constraints(spec, &pod),
             pod,
         }
+    }
+
+    /// For a pod that is to be placed.
+    pub(crate) fn of(view: &PodView) -> Self {
+        Self::new(Arc::new(view.to_partial_pod()))
+    }
+
+    /// A copy of [`pod`](Self::pod) that has its identity, also if the pod is [bound](super::BoundPods).
+    pub(crate) fn identified(&self) -> Pod {
+        let mut pod = Pod::clone(&self.pod);
+        pod.metadata.namespace = Some(self.key.namespace.clone());
+        pod.metadata.name = Some(self.key.name.clone());
+        pod.metadata.uid = Some(self.uid.clone());
+        pod
+    }
+
+    pub(crate) fn reference(&self) -> ObjectReference {
+        reference(&self.identified())
     }
 
     pub fn spec(&self) -> Option<&PodSpec> {

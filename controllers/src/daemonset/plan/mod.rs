@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetSpec, DaemonSetStatus};
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use pintle_rules::pod_view::PodView;
 
 use super::fit::{Demand, Fit, node_of};
 use crate::limits;
@@ -31,7 +32,7 @@ pub(super) struct Input<'a> {
     pub spec: &'a DaemonSetSpec,
     pub nodes: &'a [Arc<Node>],
     /// The pods it controls.
-    pub pods: &'a [Arc<Pod>],
+    pub pods: &'a [Arc<PodView>],
     /// The hash of the current revision.
     pub hash: &'a str,
     pub now: Timestamp,
@@ -42,9 +43,9 @@ pub(super) struct Input<'a> {
 pub(super) struct Step {
     /// Nodes to make a pod for.
     pub create: Vec<String>,
-    pub delete: Vec<Arc<Pod>>,
+    pub delete: Vec<Arc<PodView>>,
     /// Pods among those to delete that ended, with their nodes.
-    pub ended: Vec<(Arc<Pod>, String)>,
+    pub ended: Vec<(Arc<PodView>, String)>,
     /// When a failed pod may be replaced.
     pub later: Option<Duration>,
 }
@@ -53,7 +54,7 @@ pub(super) struct Step {
 struct NodePods<'a> {
     name: &'a str,
     fit: Fit,
-    pods: Vec<&'a Arc<Pod>>,
+    pods: Vec<&'a Arc<PodView>>,
 }
 
 /// The nodes of the cluster as one daemon set sees them.
@@ -62,7 +63,7 @@ pub(super) struct View<'a> {
     generation: Option<String>,
     nodes: Vec<NodePods<'a>>,
     /// Pods made for nodes that are gone, which nobody can bind.
-    lost: Vec<&'a Arc<Pod>>,
+    lost: Vec<&'a Arc<PodView>>,
 }
 
 impl<'a> View<'a> {
@@ -77,7 +78,7 @@ impl<'a> View<'a> {
         let mut lost = Vec::new();
         for pod in input.pods {
             // A pod that is finished and being deleted waits only for other controllers.
-            if is_terminating(pod) && pods::is_finished(pod) {
+            if is_terminating(pod) && pod.is_finished() {
                 continue;
             }
             match node_of(pod).map(|name| at.get(name)) {
@@ -118,7 +119,7 @@ impl<'a> View<'a> {
             }
             let (mut running, mut waits) = (Vec::new(), false);
             for pod in staying {
-                match pods::phase(pod) {
+                match pod.phase() {
                     "Failed" => match wait(node.name) {
                         Some(delay) => {
                             step.later = Some(step.later.map_or(delay, |later| later.min(delay)));
@@ -143,14 +144,13 @@ impl<'a> View<'a> {
 
     /// Returns the pods of one node (given oldest first) that a surge update does not need. It keeps the oldest new
     /// pod, and also the oldest old pod while that is ready and the new one is not available.
-    fn beyond_surge(&self, running: &[&'a Arc<Pod>]) -> Vec<&'a Arc<Pod>> {
+    fn beyond_surge(&self, running: &[&'a Arc<PodView>]) -> Vec<&'a Arc<PodView>> {
         if running.len() < 2 {
             return Vec::new();
         }
-        let is_new = |pod: &Pod| label(pod, HASH) == Some(self.input.hash);
+        let is_new = |pod: &PodView| label(pod, HASH) == Some(self.input.hash);
         let (new, old): (Vec<_>, Vec<_>) = running.iter().copied().partition(|pod| is_new(pod));
-        let relieved =
-            new.first().zip(old.first()).is_some_and(|(new, old)| !pods::is_ready(old) || self.is_available(new));
+        let relieved = new.first().zip(old.first()).is_some_and(|(new, old)| !old.is_ready() || self.is_available(new));
         let kept = usize::from(!relieved);
         new.into_iter().skip(1).chain(old.into_iter().skip(kept)).collect()
     }
@@ -174,7 +174,7 @@ impl<'a> View<'a> {
             status.desired_number_scheduled += 1;
             let Some(pod) = first else { continue };
             status.current_number_scheduled += 1;
-            status.number_ready += i32::from(pods::is_ready(pod));
+            status.number_ready += i32::from(pod.is_ready());
             available += i32::from(self.is_available(pod));
             updated += i32::from(self.is_updated(pod));
         }
@@ -184,18 +184,18 @@ impl<'a> View<'a> {
         status
     }
 
-    fn is_available(&self, pod: &Pod) -> bool {
-        pods::is_available(pod, self.input.spec.min_ready_seconds.unwrap_or(0), self.input.now)
+    fn is_available(&self, pod: &PodView) -> bool {
+        pods::has_been_ready_for(pod, self.input.spec.min_ready_seconds.unwrap_or(0), self.input.now)
     }
 
-    fn is_updated(&self, pod: &Pod) -> bool {
+    fn is_updated(&self, pod: &PodView) -> bool {
         let same_generation = self.generation.is_some() && label(pod, GENERATION) == self.generation.as_deref();
         label(pod, HASH) == Some(self.input.hash) || same_generation
     }
 }
 
 impl Step {
-    fn replace(&mut self, pod: &Arc<Pod>, node: &str) {
+    fn replace(&mut self, pod: &Arc<PodView>, node: &str) {
         self.delete.push(Arc::clone(pod));
         self.ended.push((Arc::clone(pod), node.to_owned()));
     }
@@ -224,15 +224,15 @@ pub(super) fn is_same(stored: Option<&DaemonSetStatus>, new: &DaemonSetStatus) -
     filled(&stored.cloned().unwrap_or_default()) == filled(new)
 }
 
-fn label<'p>(pod: &'p Pod, key: &str) -> Option<&'p str> {
+fn label<'p>(pod: &'p PodView, key: &str) -> Option<&'p str> {
     pod.metadata.labels.as_ref()?.get(key).map(String::as_str)
 }
 
-fn is_terminating(pod: &Pod) -> bool {
+fn is_terminating(pod: &PodView) -> bool {
     pod.metadata.deletion_timestamp.is_some()
 }
 
-fn is_bound(pod: &Pod) -> bool {
+fn is_bound(pod: &PodView) -> bool {
     pod.spec.as_ref().is_some_and(|spec| spec.node_name.as_deref().is_some_and(|name| !name.is_empty()))
 }
 

@@ -2,20 +2,20 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::Pod;
+use pintle_rules::pod_view::PodView;
 
 use super::{Fit, NodePods, View, is_terminating, share};
 
 /// The one new and the one old pod that a node may have.
 #[derive(Default)]
 struct Pair<'a> {
-    new: Option<&'a Arc<Pod>>,
-    old: Option<&'a Arc<Pod>>,
+    new: Option<&'a Arc<PodView>>,
+    old: Option<&'a Arc<PodView>>,
 }
 
 impl<'a> View<'a> {
     /// The nodes to make new pods for beside the old ones, and the old pods to delete.
-    pub(super) fn roll(&self) -> (Vec<String>, Vec<Arc<Pod>>) {
+    pub(super) fn roll(&self) -> (Vec<String>, Vec<Arc<PodView>>) {
         let wanted = self.nodes.iter().filter(|node| node.fit == Fit::Runs).count();
         let (surge, unavailable) = share(self.input.spec, i32::try_from(wanted).unwrap_or(i32::MAX));
         let size = |count: i32| usize::try_from(count).unwrap_or(0);
@@ -42,7 +42,7 @@ impl<'a> View<'a> {
 
     /// Returns the old pods to delete: all unavailable ones, and as many available ones as leave at most `most` nodes
     /// unavailable.
-    fn replace(&self, most: usize) -> Vec<Arc<Pod>> {
+    fn replace(&self, most: usize) -> Vec<Arc<PodView>> {
         let (mut down, mut useless, mut serving) = (0, Vec::new(), Vec::new());
         for (_, pair) in self.pairs() {
             match pair {
@@ -62,7 +62,7 @@ impl<'a> View<'a> {
 
     /// Plans a surge: new pods on nodes whose old pod is unavailable, and on at most `most` other nodes at a time. Old
     /// pods whose successor is available are deleted.
-    fn surge(&self, most: usize, wanted: usize) -> (Vec<String>, Vec<Arc<Pod>>) {
+    fn surge(&self, most: usize, wanted: usize) -> (Vec<String>, Vec<Arc<PodView>>) {
         let (mut surging, mut available) = (0, 0);
         let (mut create, mut candidates) = (Vec::new(), Vec::new());
         let (mut delete, mut leaving) = (Vec::new(), Vec::new());

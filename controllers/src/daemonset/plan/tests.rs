@@ -6,7 +6,7 @@ use super::*;
 
 /// Nodes as words: the name, `!` if a taint keeps new pods off, `!!` if it drives all away; then the pods that are
 /// there: `o`ld or `n`ew, a capital if ready, `f`ailed, `s`ucceeded, `d`eleted.
-fn cluster(text: &str) -> (Vec<Arc<Node>>, Vec<Arc<Pod>>) {
+fn cluster(text: &str) -> (Vec<Arc<Node>>, Vec<Arc<PodView>>) {
     let (mut nodes, mut pods) = (Vec::new(), Vec::new());
     for word in text.split_whitespace() {
         let (location, here) = word.split_once(':').unwrap_or((word, ""));
@@ -20,7 +20,7 @@ fn cluster(text: &str) -> (Vec<Arc<Node>>, Vec<Arc<Pod>>) {
     (nodes, pods)
 }
 
-fn pod(node: &str, at: usize, sign: char) -> Pod {
+fn pod(node: &str, at: usize, sign: char) -> PodView {
     let hash = if matches!(sign, 'n' | 'N') { "new" } else { "old" };
     let phase = match sign {
         'f' => "Failed",
@@ -111,10 +111,10 @@ fn max_surge_creates_new_pod_beside_old_one() {
 
 #[test]
 fn pod_for_deleted_node_is_deleted() {
-    let mut lost = Pod::default();
+    let mut lost = k8s_openapi::api::core::v1::Pod::default();
     super::super::fit::tie(&mut lost, "gone");
     let set = set(one_down());
-    let (spec, pods) = (set.spec.as_ref().expect("spec"), [Arc::new(lost)]);
+    let (spec, pods) = (set.spec.as_ref().expect("spec"), [Arc::new(PodView::from(&lost))]);
     let input = Input { set: &set, spec, nodes: &[], pods: &pods, hash: "new", now: Timestamp::UNIX_EPOCH };
     assert_eq!(View::new(&input).step(|_| None).delete.len(), 1);
 }

@@ -29,7 +29,10 @@ pub(super) struct Input<'a> {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Write {
     Create(Box<ReplicaSet>),
-    Update(Box<ReplicaSet>),
+    Update {
+        old: Arc<ReplicaSet>,
+        new: Box<ReplicaSet>,
+    },
     Delete(Arc<ReplicaSet>),
     /// The deployment's revision annotation.
     Revision(i64),
@@ -65,7 +68,7 @@ pub(super) fn plan(input: &Input<'_>) -> Plan {
         // The largest set comes first, so that a denied write to a small one does not keep it from scaling.
         let mut plan = draft.finish_with_status();
         plan.writes.sort_by_key(|write| match write {
-            Write::Update(set) => Reverse(set.spec.as_ref().and_then(|spec| spec.replicas)),
+            Write::Update { new: set, .. } => Reverse(set.spec.as_ref().and_then(|spec| spec.replicas)),
             Write::Create(_) | Write::Delete(_) | Write::Revision(_) => Reverse(None),
         });
         return plan;
@@ -390,7 +393,7 @@ fn write_for(set: Set) -> Option<Write> {
     match set.stored {
         None => Some(Write::Create(Box::new(set.set))),
         Some(stored) if set.delete => Some(Write::Delete(stored)),
-        Some(stored) if *stored != set.set => Some(Write::Update(Box::new(set.set))),
+        Some(stored) if *stored != set.set => Some(Write::Update { old: stored, new: Box::new(set.set) }),
         Some(_) => None,
     }
 }

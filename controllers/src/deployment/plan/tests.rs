@@ -65,7 +65,7 @@ impl World {
                 assert!(self.sets.iter().all(|other| other.metadata.name != set.metadata.name), "made twice");
                 self.sets.push(*set);
             }
-            Write::Update(set) => {
+            Write::Update { new: set, .. } => {
                 let at = self.sets.iter().position(|other| other.metadata.uid == set.metadata.uid).expect("known");
                 self.sets[at] = *set;
             }
@@ -407,5 +407,5 @@ fn proportional_scaling_writes_the_largest_replicaset_first() {
     world.set_spec(|spec| spec.replicas = Some(8));
 
     let writes = plan(&input_of(&world)).writes;
-    assert!(matches!(&writes[0], Write::Update(set) if image_of(set) == "v2"), "{writes:?}");
+    assert!(matches!(&writes[0], Write::Update { new: set, .. } if image_of(set) == "v2"), "{writes:?}");
 }

@@ -10,7 +10,9 @@ use pintle_client::object::{controller_of, reference};
 use super::plan::{Plan, Write};
 use super::rollback::{self, Rollback};
 use super::{Deployments, now_in_seconds, revision, status};
-use crate::runtime::{Lead, ReconcileError, api, is_already_exists, is_not_found, is_terminating};
+use crate::runtime::{
+    Lead, ReconcileError, api, is_already_exists, is_not_found, is_terminating, update, update_status,
+};
 
 impl Deployments {
     pub(super) async fn execute(
@@ -22,7 +24,7 @@ impl Deployments {
         let mut current = (**deployment).clone();
         let namespace = current.metadata.namespace.clone().unwrap_or_default();
         let sets: Api<ReplicaSet> = Api::namespaced(lead.client.clone(), &namespace);
-        let mut noted = false;
+        let mut new_revision = None;
         // An old ReplicaSet that cannot be deleted must not block the rollout or the status.
         let mut cleanup = Ok(());
         for write in plan.writes {
@@ -33,40 +35,43 @@ impl Deployments {
                         return Ok(());
                     }
                 }
-                Write::Update(set) => {
-                    let name = set.metadata.name.clone().unwrap_or_default();
-                    sets.replace(&name, &PostParams::default(), &set).await.map_err(api(format!("update {name}")))?;
+                Write::Update { old, new } => {
+                    let name = old.metadata.name.as_deref().unwrap_or_default();
+                    update(&sets, &old, &new).await.map_err(api(format!("update {name}")))?;
                 }
                 Write::Delete(set) => {
                     let deleted = delete(&sets, &set).await;
                     cleanup = cleanup.and(deleted);
                 }
-                Write::Revision(number) => {
-                    let annotations = current.metadata.annotations.get_or_insert_default();
-                    annotations.insert(revision::REVISION.to_owned(), number.to_string());
-                    noted = true;
-                }
+                Write::Revision(number) => new_revision = Some(number),
             }
         }
         for message in plan.scaled {
             self.recorder.normal(reference(&**deployment), "ScalingReplicaSet", message);
         }
-        let written = match plan.status {
-            Some(status) => write_status(&mut current, status, lead).await,
-            None if noted => {
-                let status = current.status.clone().unwrap_or_default();
-                write_status(&mut current, status, lead).await
-            }
-            None => Ok(()),
-        };
+        if plan.status.is_none() && new_revision.is_none() {
+            return cleanup;
+        }
+
+        let mut changed = current.clone();
+        changed.status = Some(plan.status.or(changed.status).unwrap_or_default());
+        if let Some(number) = new_revision {
+            // The annotation goes with the status. Writing it through the main resource would increment the generation.
+            let annotations = changed.metadata.annotations.get_or_insert_default();
+            annotations.insert(revision::REVISION.to_owned(), number.to_string());
+        }
+        let written = write_through_status(&mut current, &changed, lead).await;
         written.and(cleanup)
     }
 
-    pub(super) async fn roll_back(&self, planned: Rollback, lead: &Lead) -> Result<(), ReconcileError> {
+    pub(super) async fn roll_back(
+        &self,
+        current: &Deployment,
+        planned: Rollback,
+        lead: &Lead,
+    ) -> Result<(), ReconcileError> {
         let Rollback { deployment, reason, message } = planned;
-        let name = deployment.metadata.name.as_deref().unwrap_or_default();
-        let stored = deployments(&deployment, lead);
-        stored.replace(name, &PostParams::default(), &deployment).await.map_err(api("roll back"))?;
+        update(&deployments(current, lead), current, &deployment).await.map_err(api("roll back"))?;
 
         if reason == rollback::DONE {
             self.recorder.normal(reference(&deployment), reason, message);
@@ -146,12 +151,17 @@ async fn delete(sets: &Api<ReplicaSet>, set: &ReplicaSet) -> Result<(), Reconcil
     }
 }
 
-/// Writes the status together with the revision annotation. Writing the annotation through the main resource would
-/// increment the generation.
 async fn write_status(current: &mut Deployment, status: DeploymentStatus, lead: &Lead) -> Result<(), ReconcileError> {
-    let name = current.metadata.name.clone().unwrap_or_default();
     let changed = Deployment { status: Some(status), ..current.clone() };
-    match deployments(current, lead).replace_status(&name, &PostParams::default(), &changed).await {
+    write_through_status(current, &changed, lead).await
+}
+
+async fn write_through_status(
+    current: &mut Deployment,
+    changed: &Deployment,
+    lead: &Lead,
+) -> Result<(), ReconcileError> {
+    match update_status(&deployments(current, lead), current, changed).await {
         Ok(written) => *current = written,
         Err(error) if is_not_found(&error) => (),
         Err(error) => return Err(api("write the status")(error)),

@@ -54,9 +54,9 @@ async fn revision_annotation_is_written_only_through_status() {
     let (result, writes) = execute(Write::Revision(3), "u").await;
     result.expect("written");
     let [(line, body)] = writes.as_slice() else { panic!("one write: {writes:?}") };
-    assert_eq!(line, "PUT /apis/apps/v1/namespaces/ns/deployments/web/status");
+    assert_eq!(line, "PATCH /apis/apps/v1/namespaces/ns/deployments/web/status");
     assert_eq!(body["metadata"]["annotations"][revision::REVISION], "3");
-    assert_eq!((&body["metadata"]["resourceVersion"], &body["status"]["replicas"]), (&json!("7"), &json!(2)));
+    assert_eq!((&body["metadata"]["resourceVersion"], body.get("status")), (&json!("7"), None));
 }
 
 #[tokio::test]
@@ -76,5 +76,5 @@ async fn denied_cleanup_does_not_block_the_status() {
     let plan = Plan { writes: vec![Write::Delete(replica_set("u").into()), Write::Revision(3)], ..Plan::default() };
 
     assert!(Deployments::new(&fake_api::context()).execute(&deployment, plan, &api.lead).await.is_err());
-    assert_eq!(api.take_writes()[1..], ["PUT /apis/apps/v1/namespaces/ns/deployments/web/status"]);
+    assert_eq!(api.take_writes()[1..], ["PATCH /apis/apps/v1/namespaces/ns/deployments/web/status"]);
 }

@@ -72,9 +72,9 @@ impl Server {
                 body
             }
             ("GET", "j") => json!({"metadata": self.job["metadata"]}),
-            ("PUT", "status") => {
+            ("PATCH", "status") => {
                 assert_eq!(body["metadata"]["resourceVersion"], self.job["metadata"]["resourceVersion"], "a conflict");
-                self.job["status"] = body["status"].take();
+                self.job["status"] = crate::runtime::fake_api::patched(&self.job, &body)["status"].take();
                 self.job["metadata"]["resourceVersion"] = json!(self.version.to_string());
                 self.job.clone()
             }

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscalerSpec;
-use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use pintle_api::amounts::{Amounts, Side, asked};
 use pintle_api::quantity::Quantity as Amount;
+use pintle_rules::pod_view::{ContainerView, PodView};
 
 use crate::limits;
 use crate::runtime::pods;
@@ -61,7 +61,7 @@ pub struct Workload<'a> {
     /// The desired and the current replicas.
     pub wanted: i32,
     pub current: i32,
-    pub pods: &'a [Arc<Pod>],
+    pub pods: &'a [Arc<PodView>],
     pub tolerance: Tolerance,
     pub now: Timestamp,
 }
@@ -149,7 +149,7 @@ pub fn by_value(workload: &Workload<'_>, usage: i64, target: i64) -> Result<Foun
     if workload.pods.is_empty() {
         return Err(format!("unable to calculate ready pods: {NO_PODS}"));
     }
-    let ready = workload.pods.iter().filter(|pod| pods::phase(pod) == "Running" && pods::is_ready(pod)).count();
+    let ready = workload.pods.iter().filter(|pod| pod.phase() == "Running" && pod.is_ready()).count();
     Ok(found(whole(ratio * ready as f64)))
 }
 
@@ -178,7 +178,7 @@ impl<'a> Groups<'a> {
         let mut groups = Self::default();
         for pod in workload.pods {
             let name = pod.metadata.name.as_deref().unwrap_or_default();
-            let phase = pods::phase(pod);
+            let phase = pod.phase();
             if pod.metadata.deletion_timestamp.is_some() || phase == "Failed" {
                 groups.ignored.insert(name);
             } else if phase == "Pending" {
@@ -198,9 +198,9 @@ impl<'a> Groups<'a> {
 }
 
 /// True if `sample` reflects the pod's work and not its startup.
-fn is_settled(pod: &Pod, sample: &Sample, now: Timestamp) -> bool {
+fn is_settled(pod: &PodView, sample: &Sample, now: Timestamp) -> bool {
     let started = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
-    let (Some(ready), Some(started)) = (pods::condition(pod, "Ready"), started) else { return false };
+    let (Some(ready), Some(started)) = (pod.condition("Ready"), started) else { return false };
     let changed = ready.last_transition_time.as_ref().map_or(Timestamp::UNIX_EPOCH, |time| time.0);
     let unready = ready.status == "False";
     if pods::since(now, started.0) < limits::CPU_INITIALIZATION {
@@ -228,7 +228,7 @@ struct Measured {
 }
 
 impl<'a> Measure<'a> {
-    fn of(goal: Goal<'_>, pods: &'a [Arc<Pod>]) -> Result<Self, String> {
+    fn of(goal: Goal<'_>, pods: &'a [Arc<PodView>]) -> Result<Self, String> {
         Ok(match goal {
             Goal::Usage(target) => Self::Usage(target),
             Goal::Utilization { percent, resource, container } => {
@@ -278,20 +278,19 @@ impl<'a> Measure<'a> {
 }
 
 /// The request for `resource` of `pod`, or of one of its containers, in milli-units.
-fn request(pod: &Pod, resource: &str, container: Option<&str>) -> Result<i64, String> {
+fn request(pod: &PodView, resource: &str, container: Option<&str>) -> Result<i64, String> {
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     let Some(spec) = pod.spec.as_ref() else { return Ok(0) };
     let as_a_whole = spec.resources.as_ref().and_then(|resources| resources.requests.as_ref());
     let is_for_pods = |resource: &str| matches!(resource, "cpu" | "memory") || resource.starts_with("hugepages-");
     if container.is_none() && as_a_whole.is_some_and(|list| list.keys().any(|resource| is_for_pods(resource))) {
-        let pod = serde_json::to_value(pod).unwrap_or_default();
+        let pod = serde_json::to_value(pod.to_partial_pod()).unwrap_or_default();
         let mut total = asked(&pod, Side::Requests);
         total.add(&Amounts::at(&pod, "/spec/overhead"));
         let missing = || format!("missing pod-level request for {resource} in Pod {name}");
         return total.get(resource).map(|amount| amount.milli()).ok_or_else(missing);
     }
-    let is_sidecar = |container: &&Container| container.restart_policy.as_deref() == Some("Always");
-    let sidecars = spec.init_containers.iter().flatten().filter(is_sidecar);
+    let sidecars = spec.init_containers.iter().filter(|container| container.is_sidecar());
     let all = spec.containers.iter().chain(sidecars);
     let mut found = all.filter(|one| container.is_none_or(|name| one.name == name)).peekable();
     if let (Some(container), None) = (container, found.peek()) {
@@ -300,7 +299,7 @@ fn request(pod: &Pod, resource: &str, container: Option<&str>) -> Result<i64, St
     found.try_fold(0i64, |sum, next| Ok(sum.saturating_add(of_container(next, resource, name)?)))
 }
 
-fn of_container(container: &Container, resource: &str, pod: &str) -> Result<i64, String> {
+fn of_container(container: &ContainerView, resource: &str, pod: &str) -> Result<i64, String> {
     let requests = container.resources.as_ref().and_then(|resources| resources.requests.as_ref());
     let missing = || format!("missing request for {resource} in container {} of Pod {pod}", container.name);
     requests.and_then(|list| list.get(resource)).map(milli).ok_or_else(missing)

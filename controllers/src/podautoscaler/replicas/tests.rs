@@ -17,7 +17,7 @@ fn ago(seconds: i64) -> Timestamp {
 
 /// Builds pods from words `name:request`, with the request in milli-units and these suffixes: `!` never ready, `h` just
 /// started, `p` pending, `f` failed, `d` deleted.
-fn pods(words: &str) -> Vec<Arc<Pod>> {
+fn pods(words: &str) -> Vec<Arc<PodView>> {
     let pod = |word: &str| {
         let (name, rest) = word.split_once(':').expect("name:request");
         let request = rest.trim_end_matches(|c: char| !c.is_ascii_digit());
@@ -52,7 +52,7 @@ fn samples(values: &[i64]) -> Samples {
 
 const USUAL: Tolerance = Tolerance { down: 0.1, up: 0.1 };
 
-fn workload(wanted: i32, pods: &[Arc<Pod>], tolerance: Tolerance) -> Workload<'_> {
+fn workload(wanted: i32, pods: &[Arc<PodView>], tolerance: Tolerance) -> Workload<'_> {
     Workload { wanted, current: wanted, pods, tolerance, now: now() }
 }
 

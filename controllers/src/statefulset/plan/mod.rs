@@ -11,6 +11,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec, StatefulSetStatus};
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
+use pintle_rules::pod_view::PodView;
 
 use super::claims::{self, Holder};
 use super::{identity, status};
@@ -29,7 +30,7 @@ pub(super) struct Input<'a> {
     pub set: &'a StatefulSet,
     pub spec: &'a StatefulSetSpec,
     /// The pods it controls.
-    pub pods: &'a [Arc<Pod>],
+    pub pods: &'a [Arc<PodView>],
     /// The revision of the last finished rollout, and the revision that is being rolled out.
     pub current: Version<'a>,
     pub update: Version<'a>,
@@ -38,10 +39,11 @@ pub(super) struct Input<'a> {
 }
 
 /// The action on a pod, taken after the writes to its PVCs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq)]
 pub(super) enum Act {
     Keep,
-    Create,
+    /// With the whole pod.
+    Create(Box<Pod>),
     Update,
     Delete,
 }
@@ -49,7 +51,7 @@ pub(super) enum Act {
 #[derive(Debug)]
 pub(super) struct Step {
     pub claims: Vec<claims::Write>,
-    pub pod: Arc<Pod>,
+    pub pod: Arc<PodView>,
     pub act: Act,
 }
 
@@ -79,8 +81,8 @@ struct Draft<'a> {
     ordered: bool,
     ordinals: Range<i64>,
     /// By ordinal: the pods within the size of the set, and those beyond it.
-    replicas: BTreeMap<i64, &'a Arc<Pod>>,
-    condemned: BTreeMap<i64, &'a Arc<Pod>>,
+    replicas: BTreeMap<i64, &'a Arc<PodView>>,
+    condemned: BTreeMap<i64, &'a Arc<PodView>>,
     steps: Vec<Step>,
     /// The steps that hold a new pod, a repaired pod or new PVCs.
     copies: usize,
@@ -115,7 +117,7 @@ impl<'a> Draft<'a> {
                 }
                 continue;
             };
-            let goes_on = match pods::phase(pod) {
+            let goes_on = match pod.phase() {
                 // This includes Succeeded: the set did not ask the pod to end, its node ended it.
                 "Failed" | "Succeeded" => {
                     if !is_terminating(pod) {
@@ -145,13 +147,14 @@ impl<'a> Draft<'a> {
     fn create(&mut self, ordinal: i64) {
         let version = self.version_of(ordinal);
         let input = self.input;
-        let pod = identity::new_pod(input.set, input.spec, version.template, version.name, ordinal);
+        let whole = identity::new_pod(input.set, input.spec, version.template, version.name, ordinal);
+        let pod = PodView::from(&whole);
         let holder = Holder { set: input.set, spec: input.spec, pod: &pod, ordinal, condemned: false };
         if holder.is_stale(input.claims) {
             return;
         }
         let claims = holder.writes(true, input.claims);
-        self.push(claims, &Arc::new(pod), Act::Create);
+        self.push(claims, &Arc::new(pod), Act::Create(Box::new(whole)));
     }
 
     /// The revision of a new pod: below the partition the set stays as it was.
@@ -170,18 +173,19 @@ impl<'a> Draft<'a> {
     }
 
     /// Handles a running or pending pod. Returns false if the pods after it must wait for it.
-    fn repair(&mut self, ordinal: i64, pod: &Arc<Pod>, pending: bool) -> bool {
+    fn repair(&mut self, ordinal: i64, pod: &Arc<PodView>, pending: bool) -> bool {
         let input = self.input;
         let holder = Holder { set: input.set, spec: input.spec, pod, ordinal, condemned: false };
-        if self.ordered && !(self.is_up(pod) && pods::phase(pod) == "Running") {
+        if self.ordered && !(self.is_up(pod) && pod.phase() == "Running") {
             if pending {
                 self.push(holder.writes(true, input.claims), pod, Act::Keep);
             }
             return false;
         }
-        match identity::repaired(pod, input.set, input.spec, ordinal) {
-            Some(repaired) => self.push(holder.writes(true, input.claims), &Arc::new(repaired), Act::Update),
-            None => self.push(holder.writes(pending, input.claims), pod, Act::Keep),
+        if identity::is_intact(pod, input.set, input.spec, ordinal) {
+            self.push(holder.writes(pending, input.claims), pod, Act::Keep);
+        } else {
+            self.push(holder.writes(true, input.claims), pod, Act::Update);
         }
         true
     }
@@ -231,29 +235,30 @@ impl<'a> Draft<'a> {
     /// Replacing an unready pod costs no availability, and is the only way back from a broken template. An ordered
     /// set has none here, because it updates only while all of its pods are available. A ready pod serves traffic
     /// even before `minReadySeconds` have passed, so it is not replaced for free, as it is upstream.
-    fn some_outdated(&self, lowest: i64, most: i32) -> Vec<&'a Arc<Pod>> {
+    fn some_outdated(&self, lowest: i64, most: i32) -> Vec<&'a Arc<PodView>> {
         let up = self.replicas.values().filter(|pod| self.is_up(pod)).count();
         let down = (self.ordinals.end - self.ordinals.start).saturating_sub(i64::try_from(up).unwrap_or(i64::MAX));
         let free = usize::try_from(i64::from(most) - down).unwrap_or(0);
         let above = self.replicas.iter().rev().take_while(|(ordinal, _)| **ordinal >= lowest);
-        let outdated = above.map(|(_, pod)| *pod).filter(|pod| self.is_outdated(pod) && !pods::is_finished(pod));
+        let outdated = above.map(|(_, pod)| *pod).filter(|pod| self.is_outdated(pod) && !pod.is_finished());
 
-        let (ready, unready): (Vec<_>, Vec<_>) = outdated.partition(|pod| pods::is_ready(pod));
+        let (ready, unready): (Vec<_>, Vec<_>) = outdated.partition(|pod| pod.is_ready());
         unready.into_iter().chain(ready.into_iter().take(free)).collect()
     }
 
-    fn is_outdated(&self, pod: &Pod) -> bool {
+    fn is_outdated(&self, pod: &PodView) -> bool {
         identity::revision(pod) != self.input.update.name && !is_terminating(pod)
     }
 
     /// True if the pod is available and stays.
-    fn is_up(&self, pod: &Pod) -> bool {
-        !is_terminating(pod) && pods::is_available(pod, self.input.spec.min_ready_seconds.unwrap_or(0), self.input.now)
+    fn is_up(&self, pod: &PodView) -> bool {
+        !is_terminating(pod)
+            && pods::has_been_ready_for(pod, self.input.spec.min_ready_seconds.unwrap_or(0), self.input.now)
     }
 
-    fn push(&mut self, claims: Vec<claims::Write>, pod: &Arc<Pod>, act: Act) {
+    fn push(&mut self, claims: Vec<claims::Write>, pod: &Arc<PodView>, act: Act) {
         let creates_claims = claims.iter().any(|write| matches!(write, claims::Write::Create(_)));
-        if creates_claims || matches!(act, Act::Create | Act::Update) {
+        if creates_claims || matches!(act, Act::Create(_) | Act::Update) {
             self.copies += 1;
         }
         if act != Act::Keep || !claims.is_empty() {
@@ -266,7 +271,7 @@ fn wanted(spec: &StatefulSetSpec) -> i32 {
     spec.replicas.unwrap_or(1).max(0)
 }
 
-fn is_terminating(pod: &Pod) -> bool {
+fn is_terminating(pod: &PodView) -> bool {
     pod.metadata.deletion_timestamp.is_some()
 }
 

@@ -9,7 +9,7 @@ use super::*;
 
 struct World {
     set: StatefulSet,
-    pods: Vec<Pod>,
+    pods: Vec<PodView>,
     claims: HashMap<String, Arc<PersistentVolumeClaim>>,
     templates: HashMap<String, PodTemplateSpec>,
     /// Pods that do not become ready.
@@ -81,7 +81,7 @@ impl World {
         }
         let name = step.pod.metadata.name.clone().expect("name");
         match step.act {
-            Act::Create => {
+            Act::Create(_) => {
                 assert!(self.pods.iter().all(|pod| pod.metadata.name != step.pod.metadata.name), "{name} twice");
                 done.push(format!("+{name}:{}", identity::revision(&step.pod)));
                 self.made += 1;
@@ -133,7 +133,7 @@ fn image_of(template: &PodTemplateSpec) -> String {
     template.spec.as_ref().and_then(|spec| spec.containers[0].image.clone()).expect("image")
 }
 
-fn set_phase(pod: &mut Pod, phase: &str, ready: bool) {
+fn set_phase(pod: &mut PodView, phase: &str, ready: bool) {
     let ready = if ready { "True" } else { "False" };
     let status = json!({"phase": phase,
         "conditions": [{"type": "Ready", "status": ready, "lastTransitionTime": "2026-01-01T00:00:00Z"}]});

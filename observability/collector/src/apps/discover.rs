@@ -7,16 +7,17 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{ContainerPort, Pod, Service};
+use k8s_openapi::api::core::v1::{ContainerPort, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
+use pintle_client::pod_view::PodView;
 
 use crate::limits;
 use crate::names::{Labels, POD_JOB, SERVICE_JOB};
 
 pub(super) struct Endpoint {
-    pub pod: Arc<Pod>,
+    pub pod: Arc<PodView>,
     /// The labels of its series, which also identify it.
     pub labels: Labels,
     /// The error says what is wrong with the annotations.
@@ -37,7 +38,7 @@ impl std::fmt::Display for Url {
 }
 
 /// Returns the endpoints among the pods and Services of one namespace.
-pub(super) fn endpoints(pods: &[Arc<Pod>], services: &[Arc<Service>]) -> Vec<Endpoint> {
+pub(super) fn endpoints(pods: &[Arc<PodView>], services: &[Arc<Service>]) -> Vec<Endpoint> {
     let running = || pods.iter().filter_map(|pod| Some((pod, address(pod)?)));
     let of_pods = running().filter(|(pod, _)| is_scraped(&pod.metadata)).flat_map(|(pod, ip)| {
         let declared = container_ports(pod).map(|port| port.container_port).collect();
@@ -67,12 +68,12 @@ fn is_scraped(meta: &ObjectMeta) -> bool {
     annotation(meta, "prometheus.io/scrape") == Some("true")
 }
 
-fn address(pod: &Pod) -> Option<IpAddr> {
+fn address(pod: &PodView) -> Option<IpAddr> {
     let status = pod.status.as_ref().filter(|status| status.phase.as_deref() == Some("Running"))?;
     status.pod_ip.as_ref()?.parse().ok()
 }
 
-fn selects(service: &Service, pod: &Pod) -> bool {
+fn selects(service: &Service, pod: &PodView) -> bool {
     let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref()).filter(|labels| !labels.is_empty());
     selector.is_some_and(|selector| selector.iter().all(|(key, value)| pod.labels().get(key) == Some(value)))
 }
@@ -81,17 +82,16 @@ fn is_tcp(protocol: &Option<String>) -> bool {
     protocol.as_deref().is_none_or(|name| name == "TCP")
 }
 
-fn container_ports(pod: &Pod) -> impl Iterator<Item = &ContainerPort> {
-    let containers =
-        pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
+fn container_ports(pod: &PodView) -> impl Iterator<Item = &ContainerPort> {
+    let containers = pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter()));
     containers.flat_map(|container| container.ports.iter().flatten()).filter(|port| is_tcp(&port.protocol))
 }
 
-fn named_port(pod: &Pod, name: &str) -> Option<i32> {
+fn named_port(pod: &PodView, name: &str) -> Option<i32> {
     container_ports(pod).find(|port| port.name.as_deref() == Some(name)).map(|port| port.container_port)
 }
 
-fn target_ports(service: &Service, pod: &Pod) -> Vec<i32> {
+fn target_ports(service: &Service, pod: &PodView) -> Vec<i32> {
     let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten()).filter(|port| is_tcp(&port.protocol));
     let targets = ports.filter_map(|port| match &port.target_port {
         Some(IntOrString::String(name)) => named_port(pod, name),
@@ -102,7 +102,13 @@ fn target_ports(service: &Service, pod: &Pod) -> Vec<i32> {
 }
 
 /// The endpoints of one pod. `annotated` is the pod or its Service, and `declared` the ports if no annotation names one.
-fn of(pod: &Arc<Pod>, ip: IpAddr, annotated: &ObjectMeta, declared: Vec<i32>, own: &[(&str, &str)]) -> Vec<Endpoint> {
+fn of(
+    pod: &Arc<PodView>,
+    ip: IpAddr,
+    annotated: &ObjectMeta,
+    declared: Vec<i32>,
+    own: &[(&str, &str)],
+) -> Vec<Endpoint> {
     let ports: Vec<Result<i32, String>> = match annotation(annotated, "prometheus.io/port") {
         Some(port) => {
             let number = port.parse().ok().or_else(|| named_port(pod, port));

@@ -9,10 +9,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::{StreamExt, stream};
-use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::core::v1::Service;
 use pintle_base::clock;
 use pintle_client::Key;
 use pintle_client::object::reference;
+use pintle_client::pod_view::PodView;
 use pintle_metrics::series::Millis;
 use tokio::sync::Semaphore;
 
@@ -50,7 +51,7 @@ pub(crate) async fn run(context: Context) {
 impl Scraper {
     async fn follow(self: Arc<Self>, namespace: String) {
         let (records, cluster) = &self.context;
-        let (pods, services) = (cluster.reflectors.of::<Pod>(), cluster.reflectors.of::<Service>());
+        let (pods, services) = (cluster.reflectors.of::<PodView>(), cluster.reflectors.of::<Service>());
         let (mut last, mut warnings) = (Arc::<Targets>::default(), Warnings::default());
         while cluster.has_namespace(&namespace) || !last.is_empty() {
             next_scrape(&namespace, records.options.interval).await;
@@ -95,7 +96,7 @@ impl Scraper {
     async fn scrape(&self, endpoint: Endpoint, deadline: clock::Instant) -> Option<(Endpoint, TargetReport)> {
         let (records, cluster) = &self.context;
         let _permit = self.scrapes.acquire().await;
-        let current = cluster.reflectors.of::<Pod>().get(&Key::of(&endpoint.pod.metadata));
+        let current = cluster.reflectors.of::<PodView>().get(&Key::of(&endpoint.pod.metadata));
         if current.is_none_or(|pod| pod.metadata.uid != endpoint.pod.metadata.uid) {
             self.end(endpoint.labels).await;
             return None;
@@ -116,7 +117,7 @@ impl Scraper {
         Some((endpoint, TargetReport { url, at, seconds, error }))
     }
 
-    async fn fetch(&self, pod: &Pod, url: &Url, budget: usize) -> Result<bytes::Bytes, String> {
+    async fn fetch(&self, pod: &PodView, url: &Url, budget: usize) -> Result<bytes::Bytes, String> {
         let (namespace, name) = (pod.metadata.namespace.as_deref(), pod.metadata.name.as_deref());
         let (id, host) =
             (format!("{}:{}:{}", url.scheme, name.unwrap_or_default(), url.address.port()), url.address.to_string());

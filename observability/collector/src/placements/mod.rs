@@ -10,13 +10,13 @@ use std::io;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use kube::api::ListParams;
 use parking_lot::Mutex;
 use pintle_api::status::Status;
 use pintle_base::clock;
 use pintle_client::Key;
+use pintle_client::pod_view::PodView;
 use pintle_client::reflector::ObjectEvent;
 use pintle_logs::batch::{Batch, Lines, Stream};
 use pintle_logs::spool::{PAGE_BYTES, Page};
@@ -45,7 +45,7 @@ impl Placements {
     pub fn watch(self: &Arc<Self>, cluster: &Cluster, retains_logs: bool) {
         let placements = Arc::clone(self);
         let server = Arc::downgrade(&cluster.server);
-        cluster.reflectors.of::<Pod>().on_event(move |event| {
+        cluster.reflectors.of::<PodView>().on_event(move |event| {
             let pod = event.object();
             let mut table = placements.table.lock();
             // A restore can move a pod to another node, or unbind it.
@@ -97,10 +97,10 @@ impl Placements {
     /// 503 if this server cannot confirm that it is up to date.
     pub async fn catch_up(&self, cluster: &Cluster, node: &str) -> Result<(), Status> {
         let unavailable = || Status::service_unavailable("the pods of a node cannot be listed");
-        if !cluster.reflectors.of::<Pod>().is_ready() {
+        if !cluster.reflectors.of::<PodView>().is_ready() {
             return Err(unavailable());
         }
-        let pods = Api::<Pod>::all(cluster.clients.unfenced());
+        let pods = Api::<PodView>::all(cluster.clients.unfenced());
         let on_node = ListParams::default().fields(&format!("spec.nodeName={node}"));
         let Ok(Ok(listed)) = clock::timeout(limits::REQUEST_TIMEOUT, pods.list_metadata(&on_node)).await else {
             return Err(unavailable());

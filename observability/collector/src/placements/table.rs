@@ -3,8 +3,8 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use pintle_client::pod_view::PodView;
 use serde::{Deserialize, Serialize};
 
 use crate::limits;
@@ -27,7 +27,7 @@ pub(super) struct Placement {
 
 impl Placement {
     /// `namespace` is the one that has the name now. It may be newer than `pod`, whose cache lags.
-    pub fn of(pod: &Pod, namespace: Option<&ObjectMeta>) -> Self {
+    pub fn of(pod: &PodView, namespace: Option<&ObjectMeta>) -> Self {
         let metadata = &pod.metadata;
         let contains_pod =
             |namespace: &&ObjectMeta| is_written_after(metadata, namespace) || created(metadata) >= created(namespace);
@@ -49,18 +49,18 @@ impl Placement {
 #[derive(Default)]
 pub(super) struct Table {
     /// By node and UID. The pods are shared with the reflector.
-    bound: HashMap<String, HashMap<Option<String>, Arc<Pod>>>,
+    bound: HashMap<String, HashMap<Option<String>, Arc<PodView>>>,
     /// By node, namespace and name, oldest first.
     deleted: HashMap<[String; 3], VecDeque<Arc<Placement>>>,
     deletion_order: VecDeque<Arc<Placement>>,
 }
 
 impl Table {
-    pub fn bind(&mut self, node: &str, pod: &Arc<Pod>) {
+    pub fn bind(&mut self, node: &str, pod: &Arc<PodView>) {
         self.bound.entry(node.to_owned()).or_default().insert(pod.metadata.uid.clone(), Arc::clone(pod));
     }
 
-    pub fn unbind(&mut self, node: &str, pod: &Pod) {
+    pub fn unbind(&mut self, node: &str, pod: &PodView) {
         let Some(pods) = self.bound.get_mut(node) else { return };
         pods.remove(&pod.metadata.uid);
         if pods.is_empty() {
@@ -88,13 +88,13 @@ impl Table {
         }
     }
 
-    pub fn pods(&self, node: &str) -> impl Iterator<Item = &Arc<Pod>> {
+    pub fn pods(&self, node: &str) -> impl Iterator<Item = &Arc<PodView>> {
         self.bound.get(node).into_iter().flat_map(HashMap::values)
     }
 
     /// Checks the claim of `node` that it has run a pod. `namespace` is the one that has the claimed name now.
     pub fn attribute(&self, node: &str, claim: &PodClaim, namespace: Option<&ObjectMeta>) -> Attribution {
-        let has_name = |pod: &&Arc<Pod>| {
+        let has_name = |pod: &&Arc<PodView>| {
             pod.metadata.name.as_ref() == Some(&claim.name) && pod.metadata.namespace.as_ref() == Some(&claim.namespace)
         };
         let bound = self.pods(node).find(has_name).map(|pod| Placement::of(pod, namespace));
@@ -113,7 +113,7 @@ impl Table {
     }
 }
 
-pub(super) fn node_of(pod: &Pod) -> Option<&str> {
+pub(super) fn node_of(pod: &PodView) -> Option<&str> {
     pod.spec.as_ref()?.node_name.as_deref().filter(|node| !node.is_empty())
 }
 
@@ -132,7 +132,7 @@ mod tests {
         serde_json::from_value(metadata(uid, version, second)).expect("metadata")
     }
 
-    fn pod(uid: &str, version: u64, second: u32) -> Arc<Pod> {
+    fn pod(uid: &str, version: u64, second: u32) -> Arc<PodView> {
         let pod = json!({"metadata": metadata(uid, version, second), "spec": {"nodeName": "w1", "containers": []}});
         Arc::new(serde_json::from_value(pod).expect("a pod"))
     }

@@ -1,11 +1,11 @@
 //! The metrics of pods. Each further one is a series per pod or container.
 
-use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use pintle_client::object::controller_of;
+use pintle_client::pod_view::{ContainerStatusView, PodView};
 
 use super::{Add, amounts, condition_states, owner, text};
 
-pub(super) fn pod(pod: &Pod, add: Add<'_>) {
+pub(super) fn pod(pod: &PodView, add: Add<'_>) {
     let Some(spec) = &pod.spec else { return };
     let (node, creator) = (("node", text(&spec.node_name)), controller_of(&pod.metadata));
     let info = [
@@ -16,7 +16,7 @@ pub(super) fn pod(pod: &Pod, add: Add<'_>) {
     ];
     add("kube_pod_info", &info, 1.0);
     owner("kube_pod_owner", &pod.metadata, add);
-    for container in &spec.containers {
+    for container in spec.containers.iter() {
         let labels = [("container", container.name.as_str()), node];
         add("kube_pod_container_info", &[labels[0], ("image", text(&container.image))], 1.0);
         let Some(resources) = &container.resources else { continue };
@@ -38,7 +38,7 @@ pub(super) fn pod(pod: &Pod, add: Add<'_>) {
     status.container_statuses.iter().flatten().for_each(|status| container(status, add));
 }
 
-fn container(status: &ContainerStatus, add: Add<'_>) {
+fn container(status: &ContainerStatusView, add: Add<'_>) {
     let container = ("container", status.name.as_str());
     add("kube_pod_container_status_restarts_total", &[container], status.restart_count.into());
     add("kube_pod_container_status_ready", &[container], status.ready.into());

@@ -6,11 +6,12 @@ mod panics;
 
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::Node;
 use kube::client::Body;
 use parking_lot::Mutex;
 use pintle_base::task;
 use pintle_client::{Leadership, SharedReflector};
+use pintle_rules::pod_view::PodView;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, watch};
 
@@ -22,7 +23,7 @@ use crate::plugins::{Budgets, SpreadDefaults};
 struct World {
     sources: Sources,
     nodes: SharedReflector<Node>,
-    pods: SharedReflector<Pod>,
+    pods: SharedReflector<PodView>,
     /// Requests as `METHOD last-path-element detail`.
     requests: mpsc::Receiver<String>,
     leadership: watch::Sender<Leadership>,

@@ -31,6 +31,7 @@ use pintle_base::clock;
 use pintle_base::error::Chain;
 use pintle_client::object::controller_of;
 use pintle_client::{Key, ObjectEvent, SharedReflector};
+use pintle_rules::pod_view::PodView;
 use pintle_rules::promoted::DeviceTaintRule;
 use serde_json::Value;
 
@@ -473,8 +474,9 @@ fn follow(sources: &Sources) -> Arc<Mutex<ClaimTracker>> {
     let waker = sources.waker();
     sources.of::<DeviceClass>().on_event(move |_| waker.wake(ClusterEvent::DEVICES));
     let waker = sources.waker();
-    sources.of::<Pod>().on_event(move |event| {
-        if matches!(event, ObjectEvent::Updated { old, new } if made_for(old) != made_for(new)) {
+    sources.pods().on_event(move |event| {
+        let statuses = |pod: &PodView| pod.status.as_ref()?.resource_claim_statuses.clone();
+        if matches!(event, ObjectEvent::Updated { old, new } if statuses(old) != statuses(new)) {
             waker.wake(ClusterEvent::DEVICES);
         }
     });

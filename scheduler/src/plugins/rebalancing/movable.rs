@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec, ReplicationController, Vo
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use pintle_client::object::controller_of;
 use pintle_client::{Index, Key, SharedReflector};
+use pintle_rules::pod_view::PodView;
 
 use crate::framework::Sources;
 
@@ -20,8 +21,8 @@ const MIRROR: &str = "kubernetes.io/config.mirror";
 const CRITICAL: i32 = 2_000_000_000;
 
 pub struct Workloads {
-    pods: SharedReflector<Pod>,
-    owned: Index<Pod>,
+    pods: SharedReflector<PodView>,
+    owned: Index<PodView>,
     replica_sets: SharedReflector<ReplicaSet>,
     stateful_sets: SharedReflector<StatefulSet>,
     controllers: SharedReflector<ReplicationController>,
@@ -29,12 +30,12 @@ pub struct Workloads {
 
 impl Workloads {
     pub fn of(sources: &Sources) -> Self {
-        let pods = sources.of();
+        let pods = sources.pods();
         let owned = Index::by_controller(&pods);
         Self { pods, owned, replica_sets: sources.of(), stateful_sets: sources.of(), controllers: sources.of() }
     }
 
-    pub fn pod(&self, key: &Key) -> Option<Arc<Pod>> {
+    pub fn pod(&self, key: &Key) -> Option<Arc<PodView>> {
         self.pods.get(key)
     }
 
@@ -42,8 +43,8 @@ impl Workloads {
     pub fn is_complete(&self, namespace: &str, owner: &OwnerReference) -> bool {
         let Some(replicas) = self.replicas(namespace, owner) else { return false };
         let mut pods = self.owned.get(&owner.uid);
-        pods.retain(|pod| pod.metadata.namespace.as_deref() == Some(namespace) && !is_over(pod));
-        usize::try_from(replicas) == Ok(pods.len()) && pods.iter().all(|pod| is_ready(pod))
+        pods.retain(|pod| pod.metadata.namespace.as_deref() == Some(namespace) && !pod.is_finished());
+        usize::try_from(replicas) == Ok(pods.len()) && pods.iter().all(|pod| pod.is_ready() && pod.is_active())
     }
 
     fn replicas(&self, namespace: &str, owner: &OwnerReference) -> Option<i32> {
@@ -102,8 +103,4 @@ fn is_ready(pod: &Pod) -> bool {
     let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
     pod.metadata.deletion_timestamp.is_none()
         && conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
-}
-
-fn is_over(pod: &Pod) -> bool {
-    matches!(pod.status.as_ref().and_then(|status| status.phase.as_deref()), Some("Succeeded" | "Failed"))
 }

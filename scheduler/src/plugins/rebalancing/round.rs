@@ -90,13 +90,16 @@ impl Round {
     }
 
     fn consider(&mut self, placed: &Arc<PodInfo>) -> Option<Move> {
-        let (workloads, from) = (&self.rules.workloads, placed.node()?);
-        let pod = workloads.pod(&placed.key).filter(|pod| pod.metadata.uid.as_ref() == Some(&placed.uid))?;
+        let workloads = &self.rules.workloads;
+        let view = workloads.pod(&placed.key).filter(|pod| pod.metadata.uid.as_ref() == Some(&placed.uid))?;
+        let from = view.node()?;
+        let pod = view.to_partial_pod();
+        let copy = Arc::new(as_if_new(&pod, from));
         let born = pod.status.as_ref()?.start_time.as_ref()?.0.as_second();
         let is_old = clock::unix_seconds().saturating_sub(born) >= self.rules.min_age.as_secs().cast_signed();
         // Extenders are not called here, and might reject the better node. A node with nominated pods looks fuller than
         // it will be.
-        let is_unclear = self.profile.extender.as_ref().is_some_and(|extender| extender.lane(placed).is_some())
+        let is_unclear = self.profile.extender.as_ref().is_some_and(|extender| extender.lane(&copy).is_some())
             || !self.snapshot.nominations.before(placed, from).is_empty();
         if !is_old || is_unclear || !movable::may_go(&pod) {
             return None;
@@ -105,7 +108,6 @@ impl Round {
         if !*self.open.entry(owner.uid.clone()).or_insert_with(|| workloads.is_complete(&placed.key.namespace, owner)) {
             return None;
         }
-        let copy = Arc::new(as_if_new(&pod, from));
         self.snapshot.lift_pod(&placed.uid, from);
         let verdicts = evaluate(&self.profile, &self.snapshot, &copy);
         self.snapshot.put_pod(placed, from);

@@ -128,7 +128,12 @@ impl World {
     fn snapshot(&self) -> Snapshot {
         let (mut cache, mut snapshot) = (Cache::default(), Snapshot::default());
         self.nodes.values().for_each(|node| cache.set_node(node));
-        self.sources.of::<Pod>().list().into_iter().for_each(|pod| _ = cache.set_pod(&Arc::new(PodInfo::new(pod))));
+        let mut bound_pods = crate::state::BoundPods::default();
+        for pod in self.sources.pods().list() {
+            if let Some(node) = pod.node() {
+                cache.set_pod_on(&Arc::new(bound_pods.info(&pod)), node);
+            }
+        }
         cache.refresh(&mut snapshot);
         snapshot
     }

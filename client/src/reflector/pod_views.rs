@@ -1,0 +1,87 @@
+//! What reflectors do only for [`PodView`]s.
+
+use std::any::Any;
+
+use k8s_openapi::api::core::v1::Pod;
+use pintle_rules::pod_view::PodView;
+
+use super::{Reflected, SharedReflector};
+use crate::object::Key;
+
+/// If `object` is a view, lets it share memory with the pods next to it by name: its own earlier state, and its
+/// replicas. `listed` is the one before it in a list that is not in `cache` yet.
+pub(super) fn share_parts<K: Reflected>(object: &mut K, cache: &SharedReflector<K>, listed: Option<&K>) {
+    let Some(pod) = (object as &mut dyn Any).downcast_mut::<PodView>() else { return };
+    let cached = cache.neighbours(&Key::of(&pod.metadata));
+    for other in cached.iter().flatten().map(AsRef::as_ref).chain(listed) {
+        if let Some(other) = (other as &dyn Any).downcast_ref() {
+            pod.share_with(other);
+        }
+    }
+}
+
+impl SharedReflector<Pod> {
+    /// Internal. Repeats in `views` the changes that callers, unlike a feed, make to this cache. Released code hands pods
+    /// to the controllers and the scheduler in that way.
+    #[doc(hidden)]
+    pub fn forward_direct_changes(&self, views: SharedReflector<PodView>) {
+        let _ = self.inner.on_direct_change.set(Box::new(move |event| {
+            let view = PodView::from(&**event.object());
+            if event.is_deleted() {
+                views.remove(view);
+            } else {
+                views.apply(view);
+            }
+        }));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use pintle_base::task;
+    use serde_json::json;
+
+    use super::super::sink::{self, Change};
+    use super::*;
+    use crate::Reflectors;
+
+    fn pod(name: &str, image: &str) -> String {
+        json!({"metadata": {"name": name}, "spec": {"containers": [{"name": "c", "image": image}]}}).to_string()
+    }
+
+    #[test]
+    fn listed_and_watched_replicas_share_their_containers() {
+        let views = SharedReflector::<PodView>::detached();
+        let mut sink = sink::of(views.clone(), |_| ());
+        for (name, image) in [("db-1", "db"), ("web-2", "web"), ("web-3", "web")] {
+            sink.accept(Change::Listed, &pod(name, image)).expect("a pod");
+        }
+        sink.commit_list("1");
+        for name in ["web-1", "web-2", "web-4"] {
+            sink.accept(Change::Applied, &pod(name, "web")).expect("a pod");
+        }
+
+        let containers: Vec<_> = views.list().iter().map(|pod| pod.spec.clone().expect("a spec").containers).collect();
+        let is_shared: Vec<_> = containers.iter().map(|own| Arc::ptr_eq(own, &containers[4])).collect();
+        assert_eq!(is_shared, [false, true, true, true, true]);
+    }
+
+    #[tokio::test]
+    async fn only_direct_changes_of_pods_reach_the_views() {
+        let service = tower::service_fn(|_: http::Request<kube::client::Body>| {
+            std::future::pending::<Result<http::Response<String>, tower::BoxError>>()
+        });
+        let reflectors = Reflectors::new(crate::in_process(service, None), &task::Group::new("test"));
+        let (views, pods) = (reflectors.of::<PodView>(), reflectors.of::<Pod>());
+        let direct = |name: &str| serde_json::from_str::<Pod>(&pod(name, "web")).expect("a pod");
+
+        sink::of(pods.clone(), |_| ()).accept(Change::Applied, &pod("fed", "web")).expect("a pod");
+        pods.apply(direct("kept"));
+        pods.apply(direct("removed"));
+        pods.remove(direct("removed"));
+
+        assert_eq!(views.keys(), [Key::cluster("kept")]);
+    }
+}
