@@ -4,6 +4,9 @@
 - test: api/cel/src/effort.rs memory_and_comparisons_stop_exactly_at_their_limits
   limits:
     api/cel: MEMORY_MAX COMPARISONS_MAX
+- test: store/src/tests/batches.rs a_write_ends_at_its_limits
+  limits:
+    store: APPLY_BATCH_BYTES APPLY_BATCH_CHANGES
 - test: api/cel/src/check/unify.rs unification_stops_exactly_at_its_limit
   limits:
     api/cel: CHECK_STEPS_MAX

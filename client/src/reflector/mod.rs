@@ -88,8 +88,8 @@ struct Inner<K> {
     objects: RwLock<BTreeMap<Key, Arc<K>>>,
     /// Held while handlers run, so that a new handler's replay and the feed do not interleave.
     handlers: Mutex<Vec<Handler<K>>>,
-    /// A further handler, of the changes that do not come from a feed.
-    on_direct_change: OnceLock<Handler<K>>,
+    /// Gets the changes that do not come from a feed.
+    forward: OnceLock<pod_views::Forward<K>>,
     progress: watch::Sender<Progress>,
     /// The index of [`Index::by_controller`], shared by all its users.
     by_controller: OnceLock<Arc<RwLock<IndexMaps>>>,
@@ -103,6 +103,8 @@ struct Inner<K> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Progress {
     synced: bool,
+    /// The last complete list did not come from a feed.
+    is_replaced_directly: bool,
     /// The cache was seeded with objects from an earlier process.
     seeded: bool,
     /// The highest resource version seen on an object since the last complete list, and in it.
@@ -145,7 +147,7 @@ impl<K: Reflected> SharedReflector<K> {
         let inner = Inner {
             objects: RwLock::default(),
             handlers: Mutex::default(),
-            on_direct_change: OnceLock::new(),
+            forward: OnceLock::new(),
             progress: watch::channel(Progress::default()).0,
             by_controller: OnceLock::new(),
             undecodable: Quarantine::new(quarantined),
@@ -247,8 +249,12 @@ impl<K: Reflected> SharedReflector<K> {
         handlers.push(handler);
     }
 
+    fn forward(&self) -> Option<&pod_views::Forward<K>> {
+        self.inner.forward.get().filter(|_| !self.is_feed)
+    }
+
     fn dispatch(&self, handlers: &[Handler<K>], events: &[ObjectEvent<K>]) {
-        let on_direct_change = self.inner.on_direct_change.get().filter(|_| !self.is_feed);
+        let on_direct_change = self.forward().map(|forward| &forward.on_event);
         for event in events {
             let metadata = event.object().meta();
             let failed_before = self.inner.unhandled.contains(metadata);
@@ -303,8 +309,12 @@ impl<K: Reflected> SharedReflector<K> {
         self.dispatch(&handlers, &events);
         self.inner.progress.send_modify(|progress| {
             (progress.synced, progress.version, progress.listed_at, progress.renumbered) = (true, version, 0, false);
+            progress.is_replaced_directly = !self.is_feed;
             progress.changes += 1;
         });
+        if let Some(forward) = self.forward() {
+            (forward.mark_complete)();
+        }
     }
 
     /// Records the resource version of the list that has just replaced the content.

@@ -5,7 +5,7 @@ use std::any::Any;
 use k8s_openapi::api::core::v1::Pod;
 use pintle_rules::pod_view::PodView;
 
-use super::{Reflected, SharedReflector};
+use super::{Handler, ObjectEvent, Reflected, SharedReflector};
 use crate::object::Key;
 
 /// If `object` is a view, lets it share memory with the pods next to it by name: its own earlier state, and its
@@ -20,19 +20,45 @@ pub(super) fn share_parts<K: Reflected>(object: &mut K, cache: &SharedReflector<
     }
 }
 
+/// Repeats the direct changes of one cache in another.
+pub(super) struct Forward<K> {
+    pub on_event: Handler<K>,
+    pub mark_complete: Box<dyn Fn() + Send + Sync>,
+}
+
+impl Forward<Pod> {
+    fn to(views: SharedReflector<PodView>) -> Self {
+        let target = views.clone();
+        let on_event = move |event: &ObjectEvent<Pod>| {
+            let view = PodView::from(&**event.object());
+            if event.is_deleted() {
+                target.remove(view);
+            } else {
+                target.apply(view);
+            }
+        };
+        let mark_complete = move || views.inner.progress.send_modify(|progress| progress.synced = true);
+        Self { on_event: Box::new(on_event), mark_complete: Box::new(mark_complete) }
+    }
+}
+
 impl SharedReflector<Pod> {
     /// Internal. Repeats in `views` the changes that callers, unlike a feed, make to this cache. Released code hands pods
     /// to the controllers and the scheduler in that way.
     #[doc(hidden)]
     pub fn forward_direct_changes(&self, views: SharedReflector<PodView>) {
-        let _ = self.inner.on_direct_change.set(Box::new(move |event| {
-            let view = PodView::from(&**event.object());
-            if event.is_deleted() {
-                views.remove(view);
-            } else {
-                views.apply(view);
-            }
-        }));
+        let handlers = self.inner.handlers.lock();
+        if self.inner.forward.get().is_some() {
+            return;
+        }
+
+        // The first list of a feed replaces these.
+        views.seed(self.list().iter().map(|pod| PodView::from(&**pod)).collect());
+        let forward = self.inner.forward.get_or_init(|| Forward::to(views));
+        if self.inner.progress.borrow().is_replaced_directly {
+            (forward.mark_complete)();
+        }
+        drop(handlers);
     }
 }
 
@@ -68,14 +94,36 @@ mod tests {
         assert_eq!(is_shared, [false, true, true, true, true]);
     }
 
-    #[tokio::test]
-    async fn only_direct_changes_of_pods_reach_the_views() {
+    /// Their feeds get no response.
+    fn reflectors() -> Reflectors {
         let service = tower::service_fn(|_: http::Request<kube::client::Body>| {
             std::future::pending::<Result<http::Response<String>, tower::BoxError>>()
         });
-        let reflectors = Reflectors::new(crate::in_process(service, None), &task::Group::new("test"));
+        Reflectors::new(crate::in_process(service, None), &task::Group::new("test"))
+    }
+
+    fn direct(name: &str) -> Pod {
+        serde_json::from_str(&pod(name, "web")).expect("a pod")
+    }
+
+    #[tokio::test]
+    async fn a_direct_list_fills_the_views_whichever_cache_is_requested_first() {
+        for views_first in [true, false] {
+            let reflectors = reflectors();
+            if views_first {
+                reflectors.of::<PodView>();
+            }
+            reflectors.of::<Pod>().replace(vec![direct("a")]);
+
+            let views = reflectors.of::<PodView>();
+            assert_eq!((views.keys(), views.is_ready()), (vec![Key::cluster("a")], true));
+        }
+    }
+
+    #[tokio::test]
+    async fn only_direct_changes_of_pods_reach_the_views() {
+        let reflectors = reflectors();
         let (views, pods) = (reflectors.of::<PodView>(), reflectors.of::<Pod>());
-        let direct = |name: &str| serde_json::from_str::<Pod>(&pod(name, "web")).expect("a pod");
 
         sink::of(pods.clone(), |_| ()).accept(Change::Applied, &pod("fed", "web")).expect("a pod");
         pods.apply(direct("kept"));

@@ -42,7 +42,8 @@ impl Disruptions {
     pub(crate) fn with(context: &Context, members: Membership) -> Self {
         Self {
             budgets: context.reflectors.of(),
-            pods: context.reflectors.of(),
+            // With another cache, an event could start a count before the index has the change.
+            pods: members.pods().clone(),
             members,
             scales: Scales::new(context),
             recorder: context.recorder("controllermanager"),

@@ -33,6 +33,11 @@ impl Membership {
         Self { pods, by_label, services: Index::new(services, anchor) }
     }
 
+    /// The cache that the index of pods follows.
+    pub fn pods(&self) -> &SharedReflector<PodView> {
+        &self.pods
+    }
+
     /// The keys of the Services that select `pod`.
     pub fn services_of(&self, pod: &PodView) -> Vec<Key> {
         let near = labels(pod).into_iter().flat_map(|label| self.services.get(&label));

@@ -39,9 +39,7 @@ impl Sources {
         }
         self.shared(|| {
             let views = SharedReflector::detached();
-            let pods = self.of::<Pod>();
-            pods.list().iter().for_each(|pod| views.apply(PodView::from(&**pod)));
-            pods.forward_direct_changes(views.clone());
+            self.of::<Pod>().forward_direct_changes(views.clone());
             views
         })
     }

@@ -83,6 +83,7 @@ fn common_part(view: &PodView) -> Pod {
     let inline = view.volumes().iter().filter(|volume| view.claim_of(volume).is_none());
     let volumes: Vec<_> = inline.cloned().collect();
     let spec = view.spec.as_ref().map(|spec| PodSpec {
+        resource_claims: spec.resource_claims.clone(),
         scheduler_name: spec.scheduler_name.clone(),
         scheduling_group: spec.scheduling_group.clone(),
         volumes: Some(volumes).filter(|volumes| !volumes.is_empty()),
@@ -126,7 +127,8 @@ mod tests {
 
     #[test]
     fn a_replica_that_plugins_can_tell_apart_has_its_own_pod() {
-        let changes: [fn(&mut Value); 6] = [
+        let changes: [fn(&mut Value); 7] = [
+            |pod| pod["spec"]["resourceClaims"] = json!([{"name": "gpu"}]),
             |pod| pod["metadata"]["labels"]["canary"] = json!("yes"),
             |pod| pod["metadata"]["annotations"]["pintle.io/heavy-on"] = json!("cpu"),
             |pod| pod["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z"),

@@ -125,7 +125,8 @@ impl Form {
 
     /// The protobuf message of an object, without envelope.
     fn message(&self, object: &Object) -> Bytes {
-        let bare = |tree: &Value| codec::encode_bare(&self.kind, tree).into();
+        // The cache would keep the spare capacity.
+        let bare = |tree: &Value| codec::encode_bare(&self.kind, tree).into_boxed_slice().into();
         if is_stored_form(&self.kind) && self.accepted.managed {
             object.protobuf(bare)
         } else {

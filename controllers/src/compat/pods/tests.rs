@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, Service, Taint};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use pintle_client::{Key, SharedReflector};
 use serde_json::{Value, from_value, json};
 
+use crate::disruption::Disruptions;
 use crate::disruption::plan::{Demand, count};
 use crate::endpoints::{Members, select};
 use crate::node_lifecycle::plan::{Stay, stay};
-use crate::runtime::pods;
+use crate::runtime::{Controller, Intake, fake_api, pods};
 use crate::{network_policies, pod_gc, resource_claim, volume_protection};
 
 const READY_AT: &str = "2026-01-01T00:00:00Z";
@@ -84,6 +86,23 @@ fn members_follow_a_reflector_of_whole_pods() {
     pods.remove(pod("a", "Running"));
     assert_eq!(members.pods_of(&service()), [Arc::new(pod("b", "Running"))]);
     assert_eq!(members.services_of(&pod("c", "Running")), [Key::new("ns", "web")]);
+}
+
+#[tokio::test]
+async fn a_pdb_is_enqueued_by_the_cache_that_its_pods_are_counted_from() {
+    let context = fake_api::context();
+    let budget = json!({"metadata": {"namespace": "ns", "name": "b"}, "spec": {"selector": {}}});
+    context.reflectors.of::<PodDisruptionBudget>().apply(object(budget));
+    let pods = SharedReflector::detached();
+    let controller = Disruptions::new(&context, Members::over(pods.clone(), &SharedReflector::detached()));
+    let intake = Intake::default();
+    controller.watch(&intake);
+    let queue = pintle_client::WorkQueue::new();
+    let _open = intake.open(queue.clone());
+
+    pods.apply(pod("a", "Running"));
+
+    assert_eq!(queue.len(), 1);
 }
 
 #[test]
