@@ -20,6 +20,8 @@ mod finalizer;
 mod intake;
 mod isolate;
 mod kinds;
+#[cfg(test)]
+mod newer_fields;
 mod owned_pods;
 pub mod ownership;
 mod pause;
