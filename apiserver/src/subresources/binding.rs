@@ -107,6 +107,9 @@ fn assign(pod: &Value, binding: &Value) -> Result<Value, Status> {
     for (key, value) in Meta::of(binding).labels().into_iter().flatten() {
         MetaMut::of(&mut bound).set_label(key, value.as_str().unwrap_or_default());
     }
+    if let Some(status) = bound.get_mut("status").and_then(Value::as_object_mut) {
+        status.shift_remove("nominatedNodeName");
+    }
     set_condition(&mut bound, json!({ "type": "PodScheduled", "status": "True" }), clock::unix_seconds());
     Ok(bound)
 }
@@ -154,6 +157,14 @@ mod tests {
         let conditions = bound["status"]["conditions"].as_array().expect("list");
         assert_eq!((conditions.len(), &conditions[0]["status"]), (1, &json!("True")));
         assert!(conditions[0].get("reason").is_none());
+    }
+
+    #[test]
+    fn binding_clears_the_nomination() {
+        let mut nominated = pod(json!({}), json!({}));
+        nominated["status"]["nominatedNodeName"] = json!("n2");
+        let bound = assign(&nominated, &binding(json!({"name": "web"}))).expect("bound");
+        assert_eq!(bound["status"].get("nominatedNodeName"), None);
     }
 
     #[test]

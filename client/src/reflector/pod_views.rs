@@ -37,8 +37,14 @@ impl Forward<Pod> {
                 target.apply(view);
             }
         };
-        let mark_complete = move || views.inner.progress.send_modify(|progress| progress.synced = true);
+        let mark_complete = move || views.mark_complete();
         Self { on_event: Box::new(on_event), mark_complete: Box::new(mark_complete) }
+    }
+}
+
+impl SharedReflector<PodView> {
+    fn mark_complete(&self) {
+        self.inner.progress.send_modify(|progress| progress.synced = true);
     }
 }
 
@@ -47,18 +53,19 @@ impl SharedReflector<Pod> {
     /// to the controllers and the scheduler in that way.
     #[doc(hidden)]
     pub fn forward_direct_changes(&self, views: SharedReflector<PodView>) {
-        let handlers = self.inner.handlers.lock();
-        if self.inner.forward.get().is_some() {
+        // The caller may be a handler of the older cache, whose lock it then holds. If that has the views, the pods are
+        // new, and there is nothing to seed.
+        if self.inner.forward.set(Forward::to(views.clone())).is_err() {
             return;
         }
 
-        // The first list of a feed replaces these.
-        views.seed(self.list().iter().map(|pod| PodView::from(&**pod)).collect());
-        let forward = self.inner.forward.get_or_init(|| Forward::to(views));
-        if self.inner.progress.borrow().is_replaced_directly {
-            (forward.mark_complete)();
+        let existing: Vec<_> = self.list().iter().map(|pod| PodView::from(&**pod)).collect();
+        if !existing.is_empty() {
+            views.seed(existing);
         }
-        drop(handlers);
+        if self.inner.progress.borrow().is_replaced_directly {
+            views.mark_complete();
+        }
     }
 }
 
@@ -118,6 +125,25 @@ mod tests {
             let views = reflectors.of::<PodView>();
             assert_eq!((views.keys(), views.is_ready()), (vec![Key::cluster("a")], true));
         }
+    }
+
+    #[tokio::test]
+    async fn a_handler_of_pods_may_request_other_reflectors() {
+        let reflectors = reflectors();
+        let pods = reflectors.of::<Pod>();
+        let (sender, receiver) = std::sync::mpsc::channel();
+        pods.on_event(move |_| {
+            let views = reflectors.of::<PodView>();
+            reflectors.of::<k8s_openapi::api::core::v1::Node>();
+            sender.send(views.keys()).expect("the test waits");
+        });
+
+        let runtime = tokio::runtime::Handle::current();
+        std::thread::spawn(move || {
+            let _entered = runtime.enter();
+            pods.apply(direct("a"));
+        });
+        assert_eq!(receiver.recv_timeout(std::time::Duration::from_secs(30)), Ok(vec![Key::cluster("a")]));
     }
 
     #[tokio::test]

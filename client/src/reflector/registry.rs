@@ -73,6 +73,7 @@ impl Reflectors {
         }
 
         let mut kinds = self.kinds.lock();
+        let is_new = !kinds.contains_key(&id);
         let entry = kinds.entry(id).or_insert_with(|| {
             let reflector = SharedReflector::<K>::counting_in(&self.quarantined);
             let trim = if self.for_controllers { trim::for_controllers } else { trim::managers };
@@ -82,8 +83,27 @@ impl Reflectors {
         let selected = entry.as_any().downcast_ref::<Selected<K>>();
         let reflector =
             selected.expect("invariant: an entry is stored under the type it was made for").reflector.clone();
-        connect_pods_to_views(&kinds);
+        drop(kinds);
+
+        if is_new {
+            self.connect_pods_to_views();
+        }
         reflector
+    }
+
+    fn connect_pods_to_views(&self) {
+        if let Some(pods) = self.existing::<Pod>()
+            && let Some(views) = self.existing::<PodView>()
+        {
+            pods.forward_direct_changes(views);
+        }
+    }
+
+    /// The reflector of all objects of kind `K`, if it has been requested.
+    fn existing<K: Reflected>(&self) -> Option<SharedReflector<K>> {
+        let kinds = self.kinds.lock();
+        let entry = kinds.get(&(TypeId::of::<K>(), Selection::all()))?;
+        Some(entry.as_any().downcast_ref::<Selected<K>>()?.reflector.clone())
     }
 
     /// Resolves once every reflector started so far has its first complete list.
@@ -121,19 +141,6 @@ impl Reflectors {
         }
         entries
     }
-}
-
-fn connect_pods_to_views(kinds: &HashMap<Id, Arc<dyn Entry>>) {
-    if let Some(pods) = reflector_of_all::<Pod>(kinds)
-        && let Some(views) = reflector_of_all::<PodView>(kinds)
-    {
-        pods.forward_direct_changes(views.clone());
-    }
-}
-
-fn reflector_of_all<K: Reflected>(kinds: &HashMap<Id, Arc<dyn Entry>>) -> Option<&SharedReflector<K>> {
-    let entry = kinds.get(&(TypeId::of::<K>(), Selection::all()))?;
-    Some(&entry.as_any().downcast_ref::<Selected<K>>()?.reflector)
 }
 
 /// Internal. The waits of a new leader for its caches. Each cache is compared with the server once, however many
