@@ -146,7 +146,7 @@ impl Scan<'_> {
 
         // Each newer entry costs a seek, which is several times as much as a row of a scan.
         let entries = segment.within(piece);
-        let newer = entries.iter().filter(|entry| entry.modified > self.at).count();
+        let newer = entries.iter().filter(|entry| entry.modified > self.at && entry.appeared <= self.at).count();
         segment.is_sparse(self.session.sizes) || newer <= entries.len().div_ceil(4)
     }
 
@@ -155,7 +155,9 @@ impl Scan<'_> {
 
         let mut lookup = Lookup::new(self.view);
         for entry in segment.within(piece) {
-            let flow = if entry.modified > self.at {
+            let flow = if entry.appeared > self.at {
+                continue;
+            } else if entry.modified > self.at {
                 self.pace(entry.key.len())?;
                 match lookup.version_at(&entry.key, self.at)? {
                     Some(version) if version.live.is_some() => visit(Row::of(&entry.key, &version)),

@@ -18,6 +18,8 @@ pub(super) struct Entry {
     pub key: Arc<[u8]>,
     pub modified: i64,
     pub is_live: bool,
+    /// The key did not live between the segment's `since` and this revision. 0 if that is unknown.
+    pub appeared: i64,
     created: i64,
     version: i64,
     lease: i64,
@@ -26,7 +28,7 @@ pub(super) struct Entry {
 impl Entry {
     pub fn of(row: &Row<'_>) -> Self {
         let Row { key, modified, live, created, version, lease, .. } = *row;
-        Self { key: key.into(), modified, is_live: live, created, version, lease }
+        Self { key: key.into(), modified, is_live: live, appeared: 0, created, version, lease }
     }
 
     pub fn to_row(&self) -> Row<'_> {
@@ -101,11 +103,12 @@ impl Segment {
         match self.entries.get_mut(position) {
             Some(entry) if *entry.key == *row.key => {
                 self.deletions -= usize::from(!entry.is_live);
-                *entry = Entry::of(row);
+                *entry = Entry { appeared: entry.appeared, ..Entry::of(row) };
             }
             _ => {
                 self.key_bytes += row.key.len();
-                self.entries.insert(position, Entry::of(row));
+                let appeared = if self.is_loaded { row.modified } else { 0 };
+                self.entries.insert(position, Entry { appeared, ..Entry::of(row) });
             }
         }
     }

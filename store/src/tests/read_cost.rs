@@ -106,6 +106,20 @@ async fn counts_keys_and_limits_read_no_other_values() {
 }
 
 #[tokio::test]
+async fn past_revision_looks_up_no_keys_that_were_created_later() {
+    let local = Local::open().attached();
+    put(&local, 0..20, LARGE_VALUE_BYTES);
+    let count = RangeRequest { count_only: true, ..prefix() };
+    repeated(&local, &count).await;
+    let revision = local.store.revision();
+    put(&local, 20..500, 10);
+
+    let (response, work) = repeated(&local, &RangeRequest { revision, ..count }).await;
+    assert_eq!(response.count, 20);
+    assert!(work.comparisons() < 100, "{}", work.comparisons());
+}
+
+#[tokio::test]
 async fn head_of_a_queue_passes_over_no_deleted_keys() {
     for is_compacted in [false, true] {
         let local = Local::open().attached();
