@@ -2,8 +2,9 @@
 
 use std::any::Any;
 
-use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, Volume};
+use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod};
 use pintle_rules::placement::PLACEMENT;
+use pintle_rules::pod_view::is_storage;
 
 use super::Reflected;
 
@@ -79,17 +80,6 @@ fn of_container(container: &mut Container) {
         restart_policy_rules: container.restart_policy_rules.take(),
         ..Container::default()
     };
-}
-
-/// False for volumes that a node creates from nothing or from API objects. Image volumes stay, because the scheduler
-/// prefers a node that has the image.
-fn is_storage(volume: &Volume) -> bool {
-    volume.config_map.is_none()
-        && volume.downward_api.is_none()
-        && volume.empty_dir.is_none()
-        && volume.host_path.is_none()
-        && volume.projected.is_none()
-        && volume.secret.is_none()
 }
 
 #[cfg(test)]

@@ -59,7 +59,7 @@ static FACTORS: LazyLock<[[u32; 256]; 4]> = LazyLock::new(|| {
     factors
 });
 
-/// `crc32c_combine(crc, 0, bytes)`, which takes microseconds, because it builds its factors anew for each call.
+/// Equals `crc32c_combine(crc, 0, bytes)`, which computes its factors again for each call.
 fn shift(mut crc: u32, bytes: u32) -> u32 {
     for (row, digit) in FACTORS.iter().zip(bytes.to_le_bytes()) {
         if digit != 0 {

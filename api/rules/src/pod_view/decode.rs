@@ -72,8 +72,9 @@ pub(super) fn storage_volumes<'de, D: Deserializer<'de>>(from: D) -> Result<Arc<
     Ok(if volumes.is_empty() { Arc::default() } else { volumes.into() })
 }
 
-/// Image volumes count, because the scheduler prefers a node that has the image.
-pub(super) fn is_storage(volume: &Volume) -> bool {
+/// False for volumes that a node creates from nothing, from API objects or from its own files. Image volumes count,
+/// because the scheduler prefers a node that has the image.
+pub fn is_storage(volume: &Volume) -> bool {
     volume.config_map.is_none()
         && volume.downward_api.is_none()
         && volume.empty_dir.is_none()

@@ -21,6 +21,7 @@ use k8s_openapi::jiff::Timestamp;
 use k8s_openapi::{Metadata, NamespaceResourceScope, Resource};
 use serde::{Deserialize, Serialize};
 
+pub use self::decode::is_storage;
 use self::decode::or_default;
 use crate::Key;
 use crate::claims::{claim_name, claims_in};
