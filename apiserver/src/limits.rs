@@ -155,7 +155,7 @@ pub const PACKED_NEIGHBOURS: usize = 32;
 /// Events kept per kind for watches that resume.
 pub const RING_EVENTS: usize = 8192;
 /// Bytes of object text kept per kind by those events; large objects shorten the history instead of filling memory.
-/// Their protobuf encodings, if a client has read them, take about as much again.
+/// Their protobuf encodings, if a client has read them, are not counted.
 pub const RING_BYTES: usize = 8 * 1024 * 1024;
 /// Interval at which events older than one interval are dropped, so that memory is freed minutes after a burst. Watches
 /// that resume from an earlier revision read the store's history.

@@ -22,7 +22,7 @@ use super::Authority;
 use super::https::{Https, RateLimited};
 use super::plan::{self, ISSUER, WantedCertificate};
 use crate::limits;
-use crate::runtime::{ReconcileError, api, delete_same, is_not_found, path_segment};
+use crate::runtime::{ReconcileError, api, delete_same, is_not_found, path_segment, update_with};
 
 /// The key of the credentials in the account's Secret.
 const ACCOUNT: &str = "account.json";
@@ -184,7 +184,8 @@ impl<'a> Orderer<'a> {
         if old.as_ref().is_some_and(|old| plan::issuer(old).is_none()) {
             return Err(OrderError::Other(format!("somebody else has made Secret {name} meanwhile")));
         }
-        let (is_new, mut secret) = (old.is_none(), old.unwrap_or_default());
+
+        let mut secret = old.clone().unwrap_or_default();
         (secret.metadata.name, secret.type_) = (Some(name.to_string()), Some("kubernetes.io/tls".to_owned()));
         secret
             .metadata
@@ -194,9 +195,11 @@ impl<'a> Orderer<'a> {
         let parts =
             [("tls.crt", chain), ("tls.key", key)].map(|(part, text)| (part.to_owned(), ByteString(text.into())));
         secret.data.get_or_insert_default().extend(parts);
-        let how = PostParams { dry_run, ..PostParams::default() };
-        let written =
-            if is_new { secrets.create(&how, &secret).await } else { secrets.replace(name, &how, &secret).await };
+
+        let written = match &old {
+            Some(old) => update_with(&secrets, &PatchParams { dry_run, ..PatchParams::default() }, old, &secret).await,
+            None => secrets.create(&PostParams { dry_run, ..PostParams::default() }, &secret).await,
+        };
         Ok(written.map(drop).map_err(api(format!("write Secret {name}")))?)
     }
 }

@@ -116,11 +116,10 @@ pub(super) fn tie(pod: &mut Pod, node: &str) {
 
 /// The node a pod is on, or is made for.
 pub(super) fn node_of(pod: &PodView) -> Option<&str> {
-    let spec = pod.spec.as_ref()?;
-    if let Some(name) = spec.node_name.as_deref().filter(|name| !name.is_empty()) {
+    if let Some(name) = pod.node() {
         return Some(name);
     }
-    let nodes = spec.affinity.as_ref()?.node_affinity.as_ref()?;
+    let nodes = pod.spec.as_ref()?.affinity.as_ref()?.node_affinity.as_ref()?;
     let terms = &nodes.required_during_scheduling_ignored_during_execution.as_ref()?.node_selector_terms;
     let mut fields = terms.iter().flat_map(|term| term.match_fields.iter().flatten());
     let named = fields.find(|field| field.key == "metadata.name" && field.operator == "In")?;

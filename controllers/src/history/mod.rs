@@ -22,7 +22,7 @@ use serde::Serialize;
 
 use crate::limits;
 use crate::runtime::ownership::Owner;
-use crate::runtime::{Lead, ReconcileError, api, delete_same, is_already_exists};
+use crate::runtime::{Lead, ReconcileError, api, delete_same, is_already_exists, update};
 
 pub(crate) use snapshot::{Snapshot, template_of};
 
@@ -93,7 +93,7 @@ async fn renumber(
 ) -> Result<Arc<ControllerRevision>, ReconcileError> {
     let name = revision.metadata.name.as_deref().unwrap_or_default();
     let changed = ControllerRevision { revision: number, ..revision.clone() };
-    let written = stored(&revision.metadata, lead).replace(name, &PostParams::default(), &changed).await;
+    let written = update(&stored(&revision.metadata, lead), revision, &changed).await;
     written.map(Arc::new).map_err(api(format!("renumber revision {name}")))
 }
 
@@ -227,6 +227,22 @@ mod tests {
         assert_eq!(meta.labels, Some([("app".to_owned(), "web".to_owned()), ("hash".to_owned(), hash)].into()));
         assert_eq!(meta.annotations, set.metadata.annotations);
         assert_eq!(made.revision, 7);
+    }
+
+    #[tokio::test]
+    async fn rollback_patches_only_the_revision_number() {
+        use crate::runtime::fake_api::{FakeApi, ok};
+
+        let api = FakeApi::new(|_, patch| {
+            assert_eq!(*patch, json!({"revision": 5, "metadata": {"resourceVersion": "7"}}));
+            ok()
+        });
+        let mut old = Arc::unwrap_or_clone(revision("a", 1));
+        old.metadata =
+            serde_json::from_value(json!({"namespace": "ns", "name": "a", "resourceVersion": "7"})).expect("metadata");
+
+        renumber(&old, 5, &api.lead).await.expect("a patch");
+        assert_eq!(api.take_writes(), ["PATCH /apis/apps/v1/namespaces/ns/controllerrevisions/a"]);
     }
 
     #[tokio::test]

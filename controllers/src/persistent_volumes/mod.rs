@@ -59,8 +59,7 @@ impl Claims {
         let default = default_class(&self.classes);
         let key = Key::of(&claim.metadata);
         let waiting = self.pods.in_namespace(&key.namespace).into_iter();
-        let waiting =
-            waiting.filter(|pod| pod.is_active() && node_of(pod).is_none() && pod.claims().contains_key(&key));
+        let waiting = waiting.filter(|pod| pod.is_active() && pod.node().is_none() && pod.claims().contains_key(&key));
         let consumers: Vec<String> = waiting.filter_map(|pod| pod.metadata.name.clone()).collect();
         plan::claim(&Scene {
             claim,
@@ -74,10 +73,6 @@ impl Claims {
     fn record_event(&self, claim: &PersistentVolumeClaim, event: PendingEvent) {
         record(&self.recorder, claim, event);
     }
-}
-
-fn node_of(pod: &PodView) -> Option<&str> {
-    pod.spec.as_ref()?.node_name.as_deref().filter(|name| !name.is_empty())
 }
 
 fn record<K: kube::Resource<DynamicType = ()>>(recorder: &Recorder, about: &K, event: PendingEvent) {

@@ -47,7 +47,7 @@ fn choose(active: Vec<&Arc<PodView>>, count: usize, related: &[Arc<PodView>], no
 }
 
 fn node(pod: &PodView) -> &str {
-    pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default()
+    pod.node().unwrap_or_default()
 }
 
 /// Counts the pods of `owner` for its status.

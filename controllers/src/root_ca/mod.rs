@@ -10,6 +10,7 @@ use pintle_client::{Key, SharedReflector};
 use crate::replaceable::Replaceable;
 use crate::runtime::{
     Context, Controller, Intake, Lead, Outcome, ReconcileError, api, is_already_exists, is_conflict, is_not_found,
+    update,
 };
 
 const NAME: &str = "kube-root-ca.crt";
@@ -57,11 +58,11 @@ impl Controller for RootCa {
         let stored: Api<ConfigMap> = Api::namespaced(lead.client.clone(), &key.name);
         let written = match self.maps.get(&Key::new(key.name.clone(), NAME)) {
             Some(map) if map.data.as_ref() == Some(&wanted) && has_description(&map) => return Ok(Outcome::Done),
-            Some(map) => {
-                let mut map = (*map).clone();
+            Some(old) => {
+                let mut map = (*old).clone();
                 map.data = Some(wanted);
                 map.metadata.annotations.get_or_insert_default().insert(DESCRIPTION.to_owned(), TEXT.to_owned());
-                stored.replace(NAME, &PostParams::default(), &map).await
+                update(&stored, &old, &map).await
             }
             None => {
                 let mut map = ConfigMap { data: Some(wanted), ..ConfigMap::default() };
@@ -81,4 +82,33 @@ impl Controller for RootCa {
 fn has_description(map: &ConfigMap) -> bool {
     let description = map.metadata.annotations.as_ref().and_then(|annotations| annotations.get(DESCRIPTION));
     description.is_some_and(|text| !text.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::runtime::fake_api::{FakeApi, context, ok, patched};
+
+    #[tokio::test]
+    async fn changed_config_map_is_restored_and_keeps_newer_fields() {
+        let metadata = json!({"namespace": "ns", "name": NAME, "resourceVersion": "7"});
+        let stored = json!({"metadata": metadata, "data": {FIELD: "other", "extra": "1"}, "newer": 1});
+        let controller = RootCa::new(&context(), "pem".to_owned());
+        let namespace = json!({"metadata": {"name": "ns", "resourceVersion": "1"}});
+        controller.namespaces.apply(serde_json::from_value(namespace).expect("a Namespace"));
+        controller.maps.apply(serde_json::from_value(stored.clone()).expect("a ConfigMap"));
+
+        let api = FakeApi::new(move |_, patch| {
+            let result = patched(&stored, patch);
+            assert_eq!(result["data"], json!({FIELD: "pem"}));
+            assert_eq!(result["metadata"]["annotations"][DESCRIPTION], TEXT);
+            assert_eq!(result["newer"], 1);
+            ok()
+        });
+
+        controller.reconcile(&Key::cluster("ns"), &api.lead).await.expect("a patch");
+        assert_eq!(api.take_writes(), ["PATCH /api/v1/namespaces/ns/configmaps/kube-root-ca.crt"]);
+    }
 }

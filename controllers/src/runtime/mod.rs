@@ -71,7 +71,7 @@ pub(crate) use pause::paused_until;
 pub(crate) use reports::Reports;
 use resync::Turns;
 use subjects::Subjects;
-pub(crate) use update::{update, update_status, update_subresource};
+pub(crate) use update::{update, update_status, update_subresource, update_with};
 pub use written::Written;
 
 pub use crate::compat::runtime::{hold, release};

@@ -16,7 +16,15 @@ pub(crate) async fn update<K>(api: &Api<K>, old: &K, new: &K) -> Result<K, kube:
 where
     K: Resource + Clone + Debug + Serialize + DeserializeOwned,
 {
-    api.patch(name(old), &PatchParams::default(), &patch(old, new)?).await
+    update_with(api, &PatchParams::default(), old, new).await
+}
+
+/// Like [`update`], with options such as a dry run.
+pub(crate) async fn update_with<K>(api: &Api<K>, params: &PatchParams, old: &K, new: &K) -> Result<K, kube::Error>
+where
+    K: Resource + Clone + Debug + Serialize + DeserializeOwned,
+{
+    api.patch(name(old), params, &patch(old, new)?).await
 }
 
 /// Like [`update`], through the `status` subresource.

@@ -196,7 +196,7 @@ fn node_of(pod: &PodView) -> Option<String> {
     if !has_disk || is_terminated(pod) {
         return None;
     }
-    spec.node_name.clone().filter(|name| !name.is_empty())
+    pod.node().map(str::to_owned)
 }
 
 fn claim_of(volume: &PersistentVolume) -> Option<Key> {

@@ -83,14 +83,14 @@ impl<'a> View<'a> {
             }
             match node_of(pod).map(|name| at.get(name)) {
                 Some(Some(at)) => nodes[*at].pods.push(pod),
-                Some(None) if !is_bound(pod) && !is_terminating(pod) => lost.push(pod),
+                Some(None) if pod.node().is_none() && !is_terminating(pod) => lost.push(pod),
                 _ => (),
             }
         }
         for place in &mut nodes {
             place.pods.sort_by_key(|pod| {
                 let created = pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
-                (!is_bound(pod), created, pod.metadata.name.as_deref())
+                (pod.node().is_none(), created, pod.metadata.name.as_deref())
             });
         }
         Self { input, generation: generation(input.set), nodes, lost }
@@ -230,10 +230,6 @@ fn label<'p>(pod: &'p PodView, key: &str) -> Option<&'p str> {
 
 fn is_terminating(pod: &PodView) -> bool {
     pod.metadata.deletion_timestamp.is_some()
-}
-
-fn is_bound(pod: &PodView) -> bool {
-    pod.spec.as_ref().is_some_and(|spec| spec.node_name.as_deref().is_some_and(|name| !name.is_empty()))
 }
 
 fn is_rolling(spec: &DaemonSetSpec) -> bool {

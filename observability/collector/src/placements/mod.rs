@@ -26,7 +26,7 @@ use crate::namespaces::NamespaceId;
 use crate::protocol::{self, Attribution, NodePods, PodClaim};
 use crate::storage::{FailureLog, Storage, blocking};
 use crate::{Cluster, Context, Target, limits};
-use table::{Placement, Table, node_of};
+use table::{Placement, Table};
 
 /// The pod in `kube-system` under whose name every node writes the access log of its Ingress proxy.
 const ACCESS_LOG_POD: &str = "pintle-ingress";
@@ -50,11 +50,11 @@ impl Placements {
             let mut table = placements.table.lock();
             // A restore can move a pod to another node, or unbind it.
             if let ObjectEvent::Updated { old, .. } = event
-                && let Some(node) = node_of(old).filter(|node| Some(*node) != node_of(pod))
+                && let Some(node) = old.node().filter(|node| Some(*node) != pod.node())
             {
                 table.unbind(node, old);
             }
-            let Some(node) = node_of(pod) else { return };
+            let Some(node) = pod.node() else { return };
             if !event.is_deleted() {
                 return table.bind(node, pod);
             }

@@ -33,7 +33,7 @@ impl Placement {
             |namespace: &&ObjectMeta| is_written_after(metadata, namespace) || created(metadata) >= created(namespace);
         let static_uid = metadata.annotations.as_ref().and_then(|annotations| annotations.get(MIRROR));
         Self {
-            node: node_of(pod).unwrap_or_default().to_owned(),
+            node: pod.node().unwrap_or_default().to_owned(),
             namespace: metadata.namespace.clone().unwrap_or_default(),
             name: metadata.name.clone().unwrap_or_default(),
             uid: static_uid.or(metadata.uid.as_ref()).cloned().filter(|uid| uid.len() <= 64).unwrap_or_default(),
@@ -111,10 +111,6 @@ impl Table {
         let is_ambiguous = candidates.any(|other| other.owner != newest.owner);
         Attribution::Verified(if is_ambiguous { None } else { newest.owner.clone() })
     }
-}
-
-pub(super) fn node_of(pod: &PodView) -> Option<&str> {
-    pod.spec.as_ref()?.node_name.as_deref().filter(|node| !node.is_empty())
 }
 
 #[cfg(test)]
