@@ -166,6 +166,8 @@ pub const HEAD_VALUE_BYTES: usize = 16 << 10;
 pub const RING_REVISIONS: usize = 8192;
 /// Bytes of events in the ring. Small events that were sent are also held in encoded form.
 pub const RING_BYTES: usize = 16 << 20;
+/// Bytes of deleted values that one write keeps in memory. Watchers with `prev_kv` read a larger deletion from the disk.
+pub(crate) const DELETED_VALUE_BYTES: usize = 8 << 20;
 /// Largest event that is encoded once for all its watchers. A larger one is mostly value, which is copied for each
 /// watcher anyway.
 pub const SHARED_ENCODING_BYTES: usize = 1024;

@@ -7,6 +7,9 @@
 - test: store/src/tests/batches.rs a_write_ends_at_its_limits
   limits:
     store: APPLY_BATCH_BYTES APPLY_BATCH_CHANGES
+- test: store/src/tests/large_deletes.rs plan_keeps_a_bounded_part_of_the_values_and_all_their_sizes
+  limits:
+    store: DELETED_VALUE_BYTES
 - test: api/cel/src/check/unify.rs unification_stops_exactly_at_its_limit
   limits:
     api/cel: CHECK_STEPS_MAX

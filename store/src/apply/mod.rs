@@ -290,12 +290,17 @@ fn delete_range(overlay: &mut Overlay<'_>, request: &DeleteRangeRequest) -> Appl
 }
 
 fn do_delete_range(overlay: &mut Overlay<'_>, request: &DeleteRangeRequest) -> io::Result<DeleteRangeResponse> {
-    let found = overlay.live_keys(&Interval::new(&request.key, &request.range_end))?;
-    let deleted = i64::try_from(found.len()).unwrap_or(i64::MAX);
-    for kv in &found {
-        overlay.delete(kv.clone());
-    }
-    let prev_kvs = if request.prev_kv { found } else { Vec::new() };
+    let interval = Interval::new(&request.key, &request.range_end);
+    let mut prev_kvs = Vec::new();
+    let deleted = if request.prev_kv {
+        prev_kvs = overlay.live_keys(&interval)?;
+        prev_kvs.iter().for_each(|kv| overlay.delete(kv.clone()));
+        prev_kvs.len()
+    } else {
+        overlay.delete_range(&interval)?
+    };
+
+    let deleted = i64::try_from(deleted).unwrap_or(i64::MAX);
     Ok(DeleteRangeResponse { header: header(overlay.revision()), deleted, prev_kvs })
 }
 

@@ -11,6 +11,7 @@ use pintle_proto::mvccpb::KeyValue;
 use pintle_proto::store_v1::{Alarm, Comparison, ImportRecord, LeaseRecord, MemberAttributes};
 
 use crate::auth::{AuthState, Rows};
+use crate::limits;
 use crate::mvcc::key::Interval;
 use crate::mvcc::record::{Live, Row, Version};
 use crate::mvcc::view::{Source, Visit};
@@ -23,6 +24,29 @@ pub(crate) struct Change {
     pub version: Version,
     /// The previous value (`prev_kv`); `None` if the key did not exist.
     pub previous: Option<KeyValue>,
+    /// The length of the previous value if a large deletion has left it out of `previous`; otherwise 0.
+    pub omitted_bytes: usize,
+}
+
+impl Change {
+    /// The size of the key and its value before the change.
+    pub fn size_before(&self) -> Size {
+        let Some(previous) = &self.previous else { return Size::default() };
+        Size::of_length(previous.key.len() + previous.value.len() + self.omitted_bytes)
+    }
+}
+
+/// The bytes of deleted values that a plan may still keep for watchers. A deleted range can be larger than the memory.
+#[derive(Clone, Copy)]
+struct ValueBudget(usize);
+
+impl ValueBudget {
+    /// Accounts for a deleted value. Returns false if it must be left out.
+    fn admits(&mut self, value: &[u8]) -> bool {
+        let Some(left) = self.0.checked_sub(value.len()) else { return false };
+        self.0 = left;
+        true
+    }
 }
 
 /// All effects of an entry, or of a batch of entries, ready to be written at once.
@@ -89,6 +113,7 @@ pub(crate) struct Overlay<'a> {
     stored_import: ImportRecord,
     /// Bytes that ranges have added to the replies of the current entry.
     pub range_bytes: usize,
+    deleted_values: ValueBudget,
     is_cleared: bool,
 }
 
@@ -117,6 +142,7 @@ impl<'a> Overlay<'a> {
             import,
             stored_import: import,
             range_bytes: 0,
+            deleted_values: ValueBudget(limits::DELETED_VALUE_BYTES),
             is_cleared: false,
         }
     }
@@ -137,15 +163,48 @@ impl<'a> Overlay<'a> {
         let gone = previous.as_ref().map_or(Size::default(), |kv| Size::of(&kv.key, &kv.value));
         self.quotas.count(&key, Size::of(&key, &value) - gone);
         let live = Some(Live { created, version, lease, value });
-        self.record(Change { key, version: Version { modified, sub, live }, previous });
+        self.record(Change { key, version: Version { modified, sub, live }, previous, omitted_bytes: 0 });
     }
 
-    pub fn delete(&mut self, previous: KeyValue) {
+    pub fn delete(&mut self, mut previous: KeyValue) {
+        let mut omitted_bytes = 0;
+        if !self.deleted_values.admits(&previous.value) {
+            omitted_bytes = std::mem::take(&mut previous.value).len();
+        }
+        self.record_deletion(previous, omitted_bytes);
+    }
+
+    /// Deletes the live keys of `interval`, and returns their number.
+    pub fn delete_range(&mut self, interval: &Interval) -> io::Result<usize> {
+        let mut budget = self.deleted_values;
+        let mut found = Vec::new();
+        self.scan(interval, i64::MAX, &mut |row| {
+            if budget.admits(row.value) {
+                found.push((row.to_kv(), 0));
+            } else {
+                found.push((Row { value: &[], ..row }.to_kv(), row.value.len()));
+            }
+            ControlFlow::Continue(())
+        })?;
+        self.deleted_values = budget;
+
+        let deleted = found.len();
+        self.changes.reserve(deleted);
+        for (previous, omitted_bytes) in found {
+            self.record_deletion(previous, omitted_bytes);
+        }
+        Ok(deleted)
+    }
+
+    fn record_deletion(&mut self, previous: KeyValue, omitted_bytes: usize) {
         let (modified, sub) = self.next_change();
         let key = previous.key.clone();
-        self.quotas.count(&key, Size::default() - Size::of(&key, &previous.value));
         self.attach(&key, previous.lease, 0);
-        self.record(Change { key, version: Version { modified, sub, live: None }, previous: Some(previous) });
+
+        let version = Version { modified, sub, live: None };
+        let change = Change { key, version, previous: Some(previous), omitted_bytes };
+        self.quotas.count(&change.key, Size::default() - change.size_before());
+        self.record(change);
     }
 
     /// Adds a change of an import, at the source's revision.
@@ -154,7 +213,7 @@ impl<'a> Overlay<'a> {
         let leases = (previous.as_ref().map_or(0, |kv| kv.lease), version.live.as_ref().map_or(0, |live| live.lease));
         self.attach(&key, leases.0, leases.1);
         self.revision = self.revision.max(version.modified);
-        self.record(Change { key, version, previous });
+        self.record(Change { key, version, previous, omitted_bytes: 0 });
         Ok(())
     }
 

@@ -78,7 +78,7 @@ impl<'a> World<'a> {
             let (created, version) = previous.as_ref().map_or((modified, 1), |kv| (kv.create_revision, kv.version + 1));
             let live = Live { created, version, lease: modified % 3, value: format!("of {modified}").into() };
             let version = Version { modified, sub: changes.len() as i64, live: is_put.then_some(live) };
-            changes.push(Change { key, version, previous });
+            changes.push(Change { key, version, previous, omitted_bytes: 0 });
         }
         changes
     }
@@ -242,4 +242,25 @@ fn queue_leaves_no_trail_of_segments_and_an_unread_one_leaves_the_index() {
     world.index.age();
     world.index.age();
     assert_eq!(world.index.inner.lock().bytes, 0);
+}
+
+#[test]
+fn load_counts_the_bytes_of_keys_that_are_newer_than_the_survey() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = Engine::open(dir.path(), EngineOptions::default()).unwrap();
+    let generation = engine.current();
+    let mut world = World::new(&engine, &generation, Sizes { keys: 100, ..SMALL });
+    let old = List { read: 0, from: 0, to: None, back: 1, limit: 100, detail: Detail::Keys, paced_rows: usize::MAX };
+    world.change(&[(0, true), (100, true)], false);
+    world.change(&(1..100).map(|number| (number, true)).collect::<Vec<_>>(), false);
+
+    for _ in 0..2 {
+        world.begin();
+        check_list(&world.reads.pop().unwrap(), &old);
+    }
+
+    // Keys and values have four bytes each, and a load ends after 60.
+    let inner = world.index.inner.lock();
+    let loaded = inner.segments.values().map(|slot| slot.segment.within(&slot.segment.span).len());
+    assert_eq!(loaded.max(), Some(8));
 }

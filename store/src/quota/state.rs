@@ -30,7 +30,12 @@ pub(crate) struct Size {
 
 impl Size {
     pub fn of(key: &[u8], value: &[u8]) -> Self {
-        Self { keys: 1, bytes: i64::try_from(key.len() + value.len()).unwrap_or(i64::MAX) }
+        Self::of_length(key.len() + value.len())
+    }
+
+    /// The size of one key that has `bytes` together with its value.
+    pub(crate) fn of_length(bytes: usize) -> Self {
+        Self { keys: 1, bytes: i64::try_from(bytes).unwrap_or(i64::MAX) }
     }
 }
 

@@ -87,7 +87,7 @@ pub(crate) fn change(
             true => drop(now.insert(key.clone(), version.clone())),
             false => drop(now.remove(&key)),
         }
-        changes.push(Change { key, version, previous });
+        changes.push(Change { key, version, previous, omitted_bytes: 0 });
     }
     (changes, now)
 }

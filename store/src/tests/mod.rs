@@ -9,6 +9,7 @@ pub(crate) mod history;
 mod import;
 mod incidents;
 mod kubernetes;
+mod large_deletes;
 mod leases;
 pub(crate) mod local;
 mod model;

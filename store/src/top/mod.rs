@@ -63,8 +63,7 @@ impl Top {
         }
         for change in changes {
             let after = change.version.live.as_ref().map_or(Size::default(), |live| Size::of(&change.key, &live.value));
-            let before = change.previous.as_ref().map_or(Size::default(), |kv| Size::of(&kv.key, &kv.value));
-            let size = after - before;
+            let size = after - change.size_before();
             table.add(&change.key, Counts { writes: 1, ..Counts::default() });
             match census {
                 Census::Begun(waiting) => waiting.push((change.version.modified, change.key.clone(), size)),
@@ -181,7 +180,7 @@ mod tests {
             value: value_of(value),
             ..Default::default()
         });
-        Change { key: value_of(key), version: Version { modified, sub: 0, live }, previous }
+        Change { key: value_of(key), version: Version { modified, sub: 0, live }, previous, omitted_bytes: 0 }
     }
 
     #[test]

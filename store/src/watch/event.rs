@@ -36,9 +36,12 @@ impl SharedEvent {
     }
 
     pub(crate) fn encode(&self, out: &mut BytesMut) {
-        match self.0.len <= limits::SHARED_ENCODING_BYTES {
-            true => out.put_slice(self.0.bytes.get_or_init(|| self.0.event.encode_to_vec().into())),
-            false => self.0.event.encode_raw(out),
+        // An event from the history belongs to one watch.
+        let is_shared = Arc::strong_count(&self.0) > 1;
+        if is_shared && self.0.len <= limits::SHARED_ENCODING_BYTES {
+            out.put_slice(self.0.bytes.get_or_init(|| self.0.event.encode_to_vec().into()));
+        } else {
+            self.0.event.encode_raw(out);
         }
     }
 }
@@ -62,6 +65,8 @@ pub(crate) struct Revision {
     pub revision: i64,
     pub events: Vec<Published>,
     pub bytes: usize,
+    /// Whether some events lack their previous value, which only the history has.
+    pub lacks_values: bool,
 }
 
 /// An event, with and without the previous value.
@@ -77,15 +82,18 @@ impl Revision {
         for change in changes {
             let main = change.version.modified;
             let kv = change.version.to_kv(change.key.clone());
-            let full = SharedEvent::from(event(main, &change.key, kv, change.previous));
+            let lacks_values = change.omitted_bytes > 0;
+            let previous = if lacks_values { None } else { change.previous };
+            let full = SharedEvent::from(event(main, &change.key, kv, previous));
             let bytes = full.encoded_len();
             let published = Published { full, plain: OnceLock::new() };
             match revisions.last_mut().filter(|last| last.revision == main) {
                 Some(last) => {
                     last.events.push(published);
                     last.bytes += bytes;
+                    last.lacks_values |= lacks_values;
                 }
-                None => revisions.push(Self { revision: main, events: vec![published], bytes }),
+                None => revisions.push(Self { revision: main, events: vec![published], bytes, lacks_values }),
             }
         }
         revisions.into_iter().map(Arc::new).collect()

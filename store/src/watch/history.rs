@@ -10,6 +10,7 @@ use super::{Events, Selector, SharedEvent, WatchBatch, WatchError};
 use crate::engine::Engine;
 use crate::limits;
 use crate::mvcc::key;
+use crate::mvcc::lookup::Lookup;
 use crate::mvcc::record::{Change, corrupt, decode_change};
 use crate::mvcc::view::{Source, View};
 
@@ -48,6 +49,7 @@ fn walk(view: &View<'_>, selector: &Selector, from: i64) -> io::Result<Read> {
     let mut drops = planted::is(Bug::EventDropped) && view.compacted() > 0;
     let is_far_behind = usize::try_from(view.revision() - from).is_ok_and(|behind| behind > LOOKAHEAD_ROWS);
     let relevant = if is_far_behind { view.revisions_since(&selector.interval, from, LOOKAHEAD_ROWS)? } else { None };
+    let mut lookup = Lookup::new(view);
     let mut changes = view.changes(from)?;
     while let Some((raw, change)) = changes.item() {
         let (main, _) = key::parse_revision(raw).ok_or_else(|| corrupt("revision key"))?;
@@ -70,7 +72,7 @@ fn walk(view: &View<'_>, selector: &Selector, from: i64) -> io::Result<Read> {
         looked_at += 1;
         let Change { deleted, key: changed, .. } = decode_change(change)?;
         if selector.interval.contains(changed) && selector.wants(deleted) && !std::mem::take(&mut drops) {
-            let event = load(view, selector, main, deleted, changed)?;
+            let event = load(view, &mut lookup, selector, main, deleted, changed)?;
             bytes += event.encoded_len();
             matched += 1;
             batch.events.push(event);
@@ -82,7 +84,14 @@ fn walk(view: &View<'_>, selector: &Selector, from: i64) -> io::Result<Read> {
     Ok(Read { next: batch.revision + 1, batch })
 }
 
-fn load(view: &View<'_>, selector: &Selector, main: i64, deleted: bool, changed: &[u8]) -> io::Result<SharedEvent> {
+fn load(
+    view: &View<'_>,
+    lookup: &mut Lookup<'_>,
+    selector: &Selector,
+    main: i64,
+    deleted: bool,
+    changed: &[u8],
+) -> io::Result<SharedEvent> {
     let key = Bytes::copy_from_slice(changed);
     let kv = if deleted {
         None
@@ -92,7 +101,7 @@ fn load(view: &View<'_>, selector: &Selector, main: i64, deleted: bool, changed:
     };
     // As in etcd, a compacted previous value is silently missing.
     let previous = if selector.prev_kv && main > view.compacted() {
-        view.version_at(changed, main - 1)?.and_then(|version| version.to_kv(key.clone()))
+        lookup.version_at(changed, main - 1)?.and_then(|version| version.to_kv(key.clone()))
     } else {
         None
     };

@@ -213,7 +213,7 @@ impl Inner {
         if let [only] = revision.events.as_slice() {
             self.index.matching(only.key(), |subscription| {
                 if let Some(event) = subscription.selector.pick(only) {
-                    subscription.offer(revision.revision, Events::from([event]));
+                    subscription.offer(revision, Events::from([event]));
                 }
             });
             return;
@@ -228,11 +228,18 @@ impl Inner {
             });
         }
         for (subscription, events) in picked.into_values() {
-            subscription.offer(revision.revision, events);
+            subscription.offer(revision, events);
         }
     }
 
     fn remember(&mut self, revision: Arc<Revision>) {
+        if revision.lacks_values {
+            // The ring may have no gap.
+            self.ring.clear();
+            self.ring_bytes = 0;
+            return;
+        }
+
         self.ring_bytes += revision.bytes;
         self.ring.push_back(revision);
         while self.ring.len() > limits::RING_REVISIONS || self.ring_bytes > limits::RING_BYTES {

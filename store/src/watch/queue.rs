@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-use super::{Events, Selector, SharedEvent, WatchBatch, WatchError};
+use super::{Events, Revision, Selector, SharedEvent, WatchBatch, WatchError};
 use crate::limits;
 
 /// Position of a subscription. Everything before its revision is queued or delivered.
@@ -97,15 +97,16 @@ impl Subscription {
         self.list(&mut queue);
     }
 
-    /// Queues the events of one revision from the hub. If the queue is full, the subscription falls behind at this
-    /// revision and reads it later, so the apply thread never waits.
-    pub fn offer(self: &Arc<Self>, revision: i64, events: Events) {
+    /// Queues the events of one revision from the hub. If the queue is full, or the events lack values that it needs, the
+    /// subscription falls behind at this revision and reads it later, so the apply thread never waits.
+    pub fn offer(self: &Arc<Self>, of: &Revision, events: Events) {
+        let revision = of.revision;
         let mut queue = self.lock();
         let Position::Synced { from } = queue.position else { return };
         if revision < from || events.is_empty() {
             return;
         }
-        if queue.is_full() {
+        if queue.is_full() || (of.lacks_values && self.selector.prev_kv) {
             self.set_position(&mut queue, Position::Behind { next: revision });
         } else {
             self.push(&mut queue, WatchBatch { revision, events });

@@ -129,6 +129,7 @@ impl World {
             key: key.clone(),
             version: Version { modified: number, sub, live: (!deleted).then(|| live.clone()) },
             previous: None,
+            omitted_bytes: 0,
         });
         Revision::group(changes.collect()).remove(0)
     }
@@ -312,6 +313,7 @@ fn non_ascending_revisions_are_detected_before_write() {
             key: Bytes::from_static(b"a"),
             version: Version { modified, sub: 0, live: None },
             previous: None,
+            omitted_bytes: 0,
         });
         let (hub, changes) = (Hub::new(5), changes.collect::<Vec<_>>());
         std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| hub.assert_next(&changes))).is_ok()
