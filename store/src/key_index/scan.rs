@@ -119,21 +119,22 @@ impl Scan<'_> {
         let mut loaded = Loaded { span: span.clone(), revision, since, entries: Vec::new(), dead_rows: 0 };
 
         let sizes = self.session.sizes;
-        let mut value_bytes = 0;
+        let mut read_bytes = 0;
         let mut paced = Ok(());
         loaded.dead_rows = self.view.walk(&span, revision, &mut |row, _| {
             if !row.live {
                 loaded.since = loaded.since.max(row.modified);
                 return ControlFlow::Continue(());
             }
-            if loaded.entries.len() >= 2 * sizes.keys || value_bytes >= 2 * sizes.load_bytes {
+            if loaded.entries.len() >= 2 * sizes.keys || read_bytes >= 2 * sizes.load_bytes {
                 loaded.span.to = Some(Bytes::copy_from_slice(row.key));
                 return ControlFlow::Break(());
             }
 
-            value_bytes += row.value.len();
+            let row_bytes = row.key.len() + row.value.len();
+            read_bytes += row_bytes;
             loaded.entries.push(Entry::of(&row));
-            paced = self.pace(row.key.len() + row.value.len());
+            paced = self.pace(row_bytes);
             if paced.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
         paced.map(|()| loaded)
