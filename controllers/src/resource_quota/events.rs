@@ -95,11 +95,6 @@ fn pod_matters(event: &ObjectEvent<PodView>) -> bool {
         let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
         matches!(phase, Some("Succeeded" | "Failed"))
     };
-    let sizes = |pod: &PodView| {
-        let statuses =
-            pod.status.iter().flat_map(|status| [&status.container_statuses, &status.init_container_statuses]);
-        statuses.flatten().flatten().map(|container| container.resources.clone()).collect::<Vec<_>>()
-    };
     let deadline = |pod: &PodView| pod.spec.as_ref().is_some_and(|spec| spec.active_deadline_seconds.is_some());
     ended(old) != ended(new)
         || old.metadata.deletion_timestamp != new.metadata.deletion_timestamp
@@ -107,8 +102,38 @@ fn pod_matters(event: &ObjectEvent<PodView>) -> bool {
         || sizes(old) != sizes(new)
 }
 
+/// The actual and the allocated resources of the pod and of each container.
+fn sizes(pod: &PodView) -> Vec<impl PartialEq> {
+    let Some(status) = &pod.status else { return Vec::new() };
+    let containers = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
+
+    let mut sizes = vec![(&status.resources, &status.allocated_resources)];
+    sizes.extend(containers.map(|container| (&container.resources, &container.allocated_resources)));
+    sizes
+}
+
 /// True if a PVC may have another size or VolumeAttributesClass than it was charged for. Both are in spec and status.
 fn claim_matters(event: &ObjectEvent<PersistentVolumeClaim>) -> bool {
     let ObjectEvent::Updated { old, new } = event else { return event.is_deleted() };
     old.spec != new.spec || old.status != new.status
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn pod(actual_cpu: &str) -> Arc<PodView> {
+        let spec = json!({"containers": [{"name": "c"}], "resources": {"requests": {"cpu": "1"}}});
+        let status = json!({"resources": {"requests": {"cpu": actual_cpu}}});
+        let pod = json!({"metadata": {"name": "p"}, "spec": spec, "status": status});
+        Arc::new(serde_json::from_value(pod).expect("a pod"))
+    }
+
+    #[test]
+    fn finished_pod_level_resize_triggers_a_recount() {
+        assert!(pod_matters(&ObjectEvent::Updated { old: pod("3"), new: pod("1") }));
+        assert!(!pod_matters(&ObjectEvent::Updated { old: pod("1"), new: pod("1") }));
+    }
 }

@@ -14,6 +14,9 @@ use crate::runtime::{
     Lead, ReconcileError, api, is_already_exists, is_not_found, is_terminating, update, update_status,
 };
 
+const TEMPLATE_MUTATED: &str = "admission changes the pod template of the ReplicaSet, so that it differs from the \
+    Deployment's; let the mutating webhook or policy match Deployments or pods instead";
+
 impl Deployments {
     pub(super) async fn execute(
         &self,
@@ -95,24 +98,30 @@ impl Deployments {
             Ok(_) => return Ok(true),
             Err(error) => error,
         };
-        if is_already_exists(&error) {
-            let taken = sets.get_opt(name).await.map_err(api(format!("read {name}")))?;
-            let template = current.spec.as_ref().map(|spec| &spec.template);
-            let ours = taken.as_ref().is_some_and(|taken| {
-                controller_of(&taken.metadata).map(|owner| owner.uid.as_str()) == current.metadata.uid.as_deref()
-                    && template.is_some_and(|template| revision::runs_template(taken, template))
-            });
-            if ours {
+        if !is_already_exists(&error) {
+            if !is_terminating(&error) {
+                self.report_failure(current, name, &message_of(&error), lead).await?;
+            }
+            return Err(api(format!("create {name}"))(error));
+        }
+
+        let Some(taken) = sets.get_opt(name).await.map_err(api(format!("read {name}")))? else {
+            return Err(api(format!("create {name}"))(error));
+        };
+        if controller_of(&taken.metadata).map(|owner| owner.uid.as_str()) == current.metadata.uid.as_deref() {
+            if has_template_of(&taken, current) {
                 return Ok(false);
             }
-            if taken.is_some() {
-                let mut next = current.status.clone().unwrap_or_default();
-                next.collision_count = Some(next.collision_count.unwrap_or(0).saturating_add(1));
-                write_status(current, next, lead).await?;
+            // With another hash, upstream creates sets without end, because none ever has the Deployment's template.
+            if !has_template_of(&as_admitted(sets, set).await?, current) {
+                self.report_failure(current, name, TEMPLATE_MUTATED, lead).await?;
+                return Err(ReconcileError::Invalid(format!("create {name}: {TEMPLATE_MUTATED}")));
             }
-        } else if !is_terminating(&error) {
-            self.report_failure(current, name, &error, lead).await?;
         }
+
+        let mut next = current.status.clone().unwrap_or_default();
+        next.collision_count = Some(next.collision_count.unwrap_or(0).saturating_add(1));
+        write_status(current, next, lead).await?;
         Err(api(format!("create {name}"))(error))
     }
 
@@ -120,13 +129,9 @@ impl Deployments {
         &self,
         current: &mut Deployment,
         name: &str,
-        error: &kube::Error,
+        cause: &str,
         lead: &Lead,
     ) -> Result<(), ReconcileError> {
-        let cause = match error {
-            kube::Error::Api(status) => status.message.clone(),
-            other => other.to_string(),
-        };
         let message = format!("Failed to create new replica set {name:?}: {cause}");
         self.recorder.warning(reference(&*current), status::SET_FAILED, message.clone());
         if status::progress_deadline(current).is_none() {
@@ -138,6 +143,25 @@ impl Deployments {
         status::set_condition(next.conditions.get_or_insert_default(), condition);
         if current.status.as_ref() == Some(&next) { Ok(()) } else { write_status(current, next, lead).await }
     }
+}
+
+fn message_of(error: &kube::Error) -> String {
+    match error {
+        kube::Error::Api(status) => status.message.clone(),
+        other => other.to_string(),
+    }
+}
+
+fn has_template_of(set: &ReplicaSet, deployment: &Deployment) -> bool {
+    deployment.spec.as_ref().is_some_and(|spec| revision::runs_template(set, &spec.template))
+}
+
+/// Returns `set` as admission would store it under a free name.
+async fn as_admitted(sets: &Api<ReplicaSet>, set: &ReplicaSet) -> Result<ReplicaSet, ReconcileError> {
+    let mut unnamed = set.clone();
+    unnamed.metadata.generate_name = unnamed.metadata.name.take();
+    let dry_run = PostParams { dry_run: true, ..PostParams::default() };
+    sets.create(&dry_run, &unnamed).await.map_err(api("create a ReplicaSet in a dry run"))
 }
 
 async fn delete(sets: &Api<ReplicaSet>, set: &ReplicaSet) -> Result<(), ReconcileError> {

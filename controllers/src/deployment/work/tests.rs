@@ -78,3 +78,41 @@ async fn denied_cleanup_does_not_block_the_status() {
     assert!(Deployments::new(&fake_api::context()).execute(&deployment, plan, &api.lead).await.is_err());
     assert_eq!(api.take_writes()[1..], ["PATCH /apis/apps/v1/namespaces/ns/deployments/web/status"]);
 }
+
+/// Creates a set whose name is taken by an own set of another template. Returns the status patches.
+async fn create_over_own_set(admission_mutates: bool) -> Vec<Value> {
+    let patches: Arc<Mutex<Vec<Value>>> = Arc::default();
+    let seen = Arc::clone(&patches);
+    let api = FakeApi::new(move |request, body| {
+        let mut mutated = json!(replica_set("u"));
+        mutated["spec"]["template"] = json!({"metadata": {"labels": {"added": "1"}}});
+        if request.starts_with("GET") {
+            (200, mutated)
+        } else if request.starts_with("PATCH") {
+            seen.lock().push(body["status"].clone());
+            ok()
+        } else if body["metadata"]["name"].is_string() {
+            failure(409, "AlreadyExists")
+        } else {
+            (201, if admission_mutates { mutated } else { body.clone() })
+        }
+    });
+    let deployment = json!({"metadata": {"name": "web", "namespace": "ns", "uid": "u"},
+        "spec": {"selector": {}, "template": {}, "progressDeadlineSeconds": 600}});
+    let deployment = Arc::new(serde_json::from_value(deployment).expect("deployment"));
+    let plan = Plan { writes: vec![Write::Create(replica_set("u").into())], ..Plan::default() };
+
+    let controller = Deployments { recorder: Recorder::discarding(), ..Deployments::new(&fake_api::context()) };
+    assert!(controller.execute(&deployment, plan, &api.lead).await.is_err());
+    std::mem::take(&mut *patches.lock())
+}
+
+#[tokio::test]
+async fn template_that_admission_mutates_is_reported_and_is_no_hash_collision() {
+    assert_eq!(create_over_own_set(false).await, [json!({"collisionCount": 1})]);
+
+    let patches = create_over_own_set(true).await;
+    let [status] = patches.as_slice() else { panic!("one patch: {patches:?}") };
+    assert_eq!(status.get("collisionCount"), None);
+    assert!(status["conditions"][0]["message"].as_str().is_some_and(|text| text.contains("mutating webhook")));
+}
