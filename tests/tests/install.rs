@@ -340,7 +340,11 @@ fn expired_certificates_are_replaced(server: &Machine, node: &Machine, join: &st
     server.run(&format!("pintle install; {is_valid}")).ok();
 
     node.run(&expire).ok();
-    node.refuses("pintle install", 2, "certificate has expired; run `pintle token create`");
+    node.refuses(
+        "pintle install",
+        2,
+        "certificate has expired; run `pintle renew` on a server, or run `pintle token create`",
+    );
     server.run("kubectl delete node two").ok();
     assert!(node.run(&format!("{join} > /dev/null; pintle status")).ok().starts_with("Node two is Ready"));
 }

@@ -51,7 +51,7 @@ pub(crate) struct RotateArgs {
     /// else 0]
     #[arg(long, value_name = "TIME", value_parser = duration, conflicts_with = "keep_old")]
     grace: Option<Duration>,
-    /// Do not wait for nodes that are NotReady; after a CA rotation they must join again
+    /// Do not wait for nodes that are NotReady or run a kubelet; after a CA rotation they must join again
     #[arg(long)]
     force: bool,
     /// Give up after this time without progress

@@ -280,7 +280,8 @@ impl Installer {
             Some(authority) => issue_identity(authority, &options)?,
             None if options.token.is_none() => {
                 self.progress.clear();
-                let text = format!("this node's certificate has expired; {NEW_TOKEN}");
+                let text =
+                    format!("this node's certificate has expired; run `pintle renew` on a server, or {NEW_TOKEN}");
                 return Err(exit::with(Exit::Usage, text));
             }
             None => {

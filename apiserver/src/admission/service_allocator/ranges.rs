@@ -17,7 +17,7 @@ use pintle_base::rng;
 pub enum RangeError {
     #[error("service range {0:?} is not a network such as 10.96.0.0/16 or fd00:96::/112, or both with a comma between")]
     Cidr(String),
-    #[error("service range {0:?} is smaller than a /30 or larger than a /12")]
+    #[error("service range {0:?} has fewer than four addresses, or is larger than a /12")]
     Size(String),
     #[error("the node port range is empty or starts at 0")]
     Ports,

@@ -17,6 +17,8 @@ const FSYNC_SAMPLES: usize = 200;
 /// The measurement ends after this time on a slow disk.
 const FSYNC_BUDGET: Duration = Duration::from_secs(1);
 const CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
+/// The server's unit hides these, or makes them read-only. It deletes its private `/tmp` and `/var/tmp` when it stops.
+const RESTRICTED: [&str; 8] = ["/home", "/root", "/run/user", "/usr", "/boot", "/etc", "/tmp", "/var/tmp"];
 
 pub(super) fn systemd(units: &[Unit]) -> Outcome {
     if !systemd::is_booted() {
@@ -52,6 +54,15 @@ pub(super) fn clock() -> Outcome {
 }
 
 pub(super) fn disk(data_dir: &Path) -> Outcome {
+    let Some(parent) = RESTRICTED.iter().find(|parent| data_dir.starts_with(parent)) else {
+        return measure_disk(data_dir);
+    };
+    Outcome::Failure(format!(
+        "pintle-server.service cannot keep files under {parent}; set another data-dir, or override the unit and use --ignore-check disk"
+    ))
+}
+
+fn measure_disk(data_dir: &Path) -> Outcome {
     let directory = data_dir.ancestors().find(|path| path.is_dir()).unwrap_or(data_dir);
     match fsync_latencies(directory) {
         Ok(latencies) => rate_disk(directory, latencies),
@@ -161,8 +172,14 @@ mod tests {
     #[test]
     fn measuring_the_disk_leaves_no_file() {
         let directory = tempfile::tempdir().expect("tempdir");
-        assert!(!matches!(disk(&directory.path().join("not/there/yet")), Outcome::Failure(_)));
+        assert!(!matches!(measure_disk(&directory.path().join("not/there/yet")), Outcome::Failure(_)));
         assert_eq!(fs::read_dir(directory.path()).expect("list").count(), 0);
+    }
+
+    #[test]
+    fn data_dir_that_the_unit_would_delete_is_a_failure() {
+        let outcome = disk(Path::new("/var/tmp/pintle"));
+        assert!(matches!(outcome, Outcome::Failure(text) if text.contains("under /var/tmp;")));
     }
 
     #[test]

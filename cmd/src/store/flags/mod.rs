@@ -213,7 +213,12 @@ const SECURITY: &[Flag] = &[
     used("peer-crl-file", Kind::Text, "", "revocation list for peer certificates (PEM or DER)"),
     used("peer-cert-allowed-cn", Kind::Text, "", "allowed common names of peer certificates"),
     used("peer-cert-allowed-hostname", Kind::Text, "", "allowed host names of peer certificates"),
-    used("peer-skip-client-san-verification", Kind::Switch, "false", "accept peer certificates for any host"),
+    used(
+        "peer-skip-client-san-verification",
+        Kind::Switch,
+        "false",
+        "accept peer certificates for any host; an explicit false is stricter",
+    ),
     used("self-signed-cert-validity", Kind::Number, "1", "validity of self-signed certificates, in years"),
     used("cipher-suites", Kind::Text, "", "allowed TLS 1.2 cipher suites, by Go's names, separated by commas"),
     used("tls-min-version", Kind::Text, "TLS1.2", "minimum TLS version: TLS1.2 or TLS1.3"),

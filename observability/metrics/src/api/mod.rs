@@ -25,7 +25,8 @@ pub use crate::compat::api::*;
 const BUILD: &str =
     r#"{"version":"3.0.0","revision":"pintle","branch":"","buildUser":"","buildDate":"","goVersion":""}"#;
 
-/// The paths with a constant response. No help texts, rules, alerts or exemplars are stored.
+/// The paths with a constant response. The database has no help texts or exemplars, and the collector serves rules and
+/// alerts.
 const CONSTANT: [(&str, &str); 5] = [
     ("status/buildinfo", BUILD),
     ("metadata", "{}"),
