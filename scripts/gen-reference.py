@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
-"""Writes docs/reference/cli.md from `pintle --help`, configuration.md from the configuration structs, and limits.md
-from the limits.rs files.
+"""Writes docs/reference/cli.md from `pintle --help`, configuration.md from the configuration structs, and constants.md
+and limits.md from the limits.rs files.
 
   scripts/gen-reference.py PINTLE            writes the pages
   scripts/gen-reference.py PINTLE --check    fails if a page is outdated
@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent / "lib"))
+from constants_page import constants_page
 from limits_page import limits_page
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -122,7 +123,12 @@ def main() -> int:
     parser.add_argument("--check", action="store_true")
     arguments = parser.parse_args()
     code = 0
-    pages = {"cli.md": cli_page(arguments.pintle), "configuration.md": configuration_page(), "limits.md": limits_page(ROOT)}
+    pages = {
+        "cli.md": cli_page(arguments.pintle),
+        "configuration.md": configuration_page(),
+        "constants.md": constants_page(ROOT),
+        "limits.md": limits_page(ROOT),
+    }
     for name, text in pages.items():
         page = ROOT / "docs/reference" / name
         if not arguments.check:

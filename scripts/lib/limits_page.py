@@ -1,100 +1,83 @@
-"""Builds docs/reference/limits.md from the constants in the crates' `limits.rs` files."""
+"""Builds docs/reference/limits.md: the limits that users reach most often, with their values from the source."""
 
-import ast
-import operator
-import re
-from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
 
-SECTIONS = {
-    "API requests": ["apiserver/src", "apiserver/src/subresources/node_session"],
-    "Authorization": ["apiserver/src/auth/authz/chain"],
-    "Audit": ["apiserver/src/auth/audit"],
-    "Revocation": ["apiserver/src/endpoints/edge/revocation", "cluster/src/revocation"],
-    "Objects, patches and regular expressions": ["api/src"],
-    "Custom resources": ["api/crd/src"],
-    "CEL": ["api/cel/src"],
-    "Webhooks, aggregated APIs and KMS": ["apiserver/src/webhook", "apiserver/src/aggregation", "apiserver/src/storage/encryption"],
-    "Scheduler": ["scheduler/src", "scheduler/src/plugins/devices"],
-    "Controllers": ["controllers/src"],
-    "Agent": ["node/src", "node/src/network"],
-    "Ingress and DNS": ["node/dataplane/src"],
-    "The dataplane process": ["node/src/dataplane"],
-    "Netlink and floating addresses": ["node/netlink/src"],
-    "Collecting metrics and logs": ["observability/collector/src"],
-    "PromQL": ["observability/metrics/src/promql", "observability/metrics/src/api"],
-    "LogQL": ["observability/logs/src/logql"],
-    "Store": ["store/src"],
-    "Servers and backups": ["cluster/src"],
-}
-HEAD = """<!-- Written by `make reference`; edit the doc comments in the limits.rs files instead. -->
+from constants_page import CONSTANT, definitions, value
+
+HEAD = """<!-- Written by `make reference`; edit scripts/lib/limits_page.py instead. -->
 
 # Limits
 
-These are the sizes, counts, timeouts and intervals that are compiled into pintle. A request that exceeds a limit gets 400, 413, 422 or 429.
-[Servers](../operate/servers.md#request-limits) explains how users share a server, and [Configuration](configuration.md) lists what you can change.
+These are the limits that a workload or a client is most likely to reach. [Constants](constants.md) explains each by its name, and lists all others.
+[Configuration](configuration.md) has what you can change, and [Sizing](../operate/sizing.md) the limits of a whole cluster.
 """
-# A doc comment, and the constants directly below it.
-GROUP = re.compile(r"((?:^///.*\n)+)((?:^(?:pub\S* )?const \w+: [^=]+=[^;]+;\n)+)", re.MULTILINE)
-CONSTANT = re.compile(r"const (\w+): ([^=]+?) =\s+([^;]+);")
-OPERATORS: dict[type, Callable[[Any, Any], Any]] = {
-    ast.Add: operator.add, ast.Sub: operator.sub, ast.Mult: operator.mul, ast.Div: operator.floordiv, ast.LShift: operator.lshift,
+# Each row is a description, the directory of a limits.rs, and a constant in it.
+SECTIONS = {
+    "Kubernetes API": [
+        ("a request body", "apiserver/src", "BODY_BYTES"),
+        ("a stored object, as JSON", "apiserver/src", "OBJECT_BYTES"),
+        ("the nesting of an object", "apiserver/src", "OBJECT_DEPTH"),
+        ("operations in a JSON patch", "api/src", "JSON_PATCH_OPERATIONS"),
+        ("the duration of a request, except watches and streams", "apiserver/src", "REQUEST_DEADLINE"),
+        ("connections to a server", "apiserver/src", "CONNECTIONS"),
+        ("of these, from one address", "apiserver/src", "CONNECTIONS_PER_ADDRESS"),
+        ("writes in flight on a server, which [users share](../operate/servers.md#request-limits)", "apiserver/src", "MUTATING"),
+        ("reads in flight on a server", "apiserver/src", "READING"),
+        ("watches and streams on a server, besides those of nodes", "apiserver/src", "LONG_RUNNING"),
+        ("the nesting of a CRD's schema", "api/crd/src", "SCHEMA_DEPTH_MAX"),
+        ("the cost of a CEL expression", "api/cel/src", "EXPRESSION_COST_MAX"),
+    ],
+    "Pods and nodes": [
+        ("pods on a node, by default", "node/src", "MAX_PODS"),
+        ("containers in a pod", "node/src", "CONTAINERS_PER_POD"),
+        ("a container's environment, command and arguments", "node/src", "EXPANDED_BYTES"),
+        ("a projected volume", "node/src", "PROJECTED_BYTES"),
+        ("log, exec and port-forward streams on a node", "node/src", "STREAMS"),
+        ("devices in a ResourceClaim", "scheduler/src/plugins/devices", "CLAIM_DEVICES"),
+    ],
+    "Networking": [
+        ("addresses in an Endpoints object", "controllers/src", "ENDPOINTS_ADDRESSES"),
+        ("endpoints of a Service port that get traffic", "node/dataplane/src", "ENDPOINTS_PER_PORT"),
+        ("peers with selectors in a NetworkPolicy", "controllers/src", "POLICY_PEERS"),
+        ("the same in a namespace", "controllers/src", "NAMESPACE_POLICY_PEERS"),
+        ("connections to the Ingress proxy of a node", "node/dataplane/src", "INGRESS_CONNECTIONS"),
+        ("the headers of a request to an Ingress", "node/dataplane/src", "HTTP_HEADERS"),
+        ("regular expressions among the paths of an Ingress", "api/src", "INGRESS_PATTERNS_MAX"),
+        ("hosts in an ACME certificate", "controllers/src", "ACME_HOSTS"),
+        ("DNS queries on a node that wait for an upstream resolver", "node/dataplane/src", "DNS_FORWARDED"),
+    ],
+    "Metrics and logs": [
+        ("active series", "observability/collector/src", "SERIES"),
+        ("series of a namespace's applications and rules, by default", "observability/collector/src", "NAMESPACE_SERIES"),
+        ("scraped endpoints in a namespace", "observability/collector/src", "NAMESPACE_TARGETS"),
+        ("rules in a namespace", "observability/collector/src", "RULES"),
+        ("samples that a PromQL query reads", "observability/metrics/src/promql", "SAMPLES_READ"),
+        ("the response to a PromQL query", "observability/metrics/src/api", "RESPONSE_BYTES"),
+        ("series of a LogQL query", "observability/logs/src/logql", "SERIES"),
+    ],
+    "Store": [
+        ("a request, by default", "store/src", "REQUEST_BYTES"),
+        ("operations in a branch of a transaction, by default", "store/src", "TXN_OPERATIONS"),
+        ("the [ranges](../store/quotas.md#large-responses) of a transaction that writes", "store/src", "TXN_RANGES_BYTES"),
+        ("client connections to a member", "store/src", "CONNECTIONS"),
+        ("watches on a member", "store/src", "WATCHERS"),
+        ("of these, on one stream", "store/src", "WATCHERS_PER_STREAM"),
+        ("learners", "store/src", "LEARNERS"),
+        ("quotas", "store/src", "QUOTAS"),
+    ],
 }
-MILLIS = {"millis": 1, "secs": 1000, "mins": 60_000, "hours": 3_600_000}
 
 
-def number(expression: str, known: dict[str, str]) -> int:
-    """Evaluates integer arithmetic over other constants of the file. Raises ValueError for anything else."""
-    def evaluate(node: ast.expr) -> int:
-        if isinstance(node, ast.Constant) and isinstance(node.value, int):
-            return node.value
-        if isinstance(node, ast.Name) and node.id in known:
-            return number(known[node.id], known)
-        if isinstance(node, ast.BinOp) and type(node.op) in OPERATORS:
-            return int(OPERATORS[type(node.op)](evaluate(node.left), evaluate(node.right)))
-        raise ValueError(expression)
-    try:
-        return evaluate(ast.parse(re.sub(r" as \w+", "", expression), mode="eval").body)
-    except SyntaxError as error:
-        raise ValueError(expression) from error
-
-
-def scaled(amount: int, units: list[tuple[int, str]]) -> str:
-    size, unit = next((size, unit) for size, unit in units if amount % size == 0 and (amount or size == 1))
-    return f"{amount // size:,} {unit}".strip()
-
-
-def value(name: str, rust_type: str, expression: str, known: dict[str, str]) -> str:
-    """The value with its unit, or the expression itself if it is not plain arithmetic."""
-    if "..=" in expression:
-        return " to ".join(value(name, rust_type, end.strip(), known) for end in expression.split("..="))
-    times = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1000, "s"), (1, "ms")]
-    try:
-        if duration := re.fullmatch(r"Duration::from_(millis|secs|mins|hours)\((.+)\)", expression):
-            return scaled(number(duration[2], known) * MILLIS[duration[1]], times)
-        if rust_type == "Millis":
-            return scaled(number(expression, known), times)
-        is_bytes = "BYTES" in name or re.search(r"<< [123]0|\* 1024", expression)
-        return scaled(number(expression, known), [(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB"), (1, "B")] if is_bytes else [(1, "")])
-    except ValueError:
-        return f"`{' '.join(expression.split())}`"
-
-
-def rows(source: str) -> Iterator[str]:
-    known = {name: expression for name, _, expression in CONSTANT.findall(source)}
-    for comment, declarations in GROUP.findall(source):
-        constants = CONSTANT.findall(declarations)
-        meaning = " ".join(line.removeprefix("///").strip() for line in comment.splitlines())
-        # Links of rustdoc lead nowhere here.
-        meaning = re.sub(r"\[([^]]+)\](\([^)]*\))?", r"\1", meaning).replace("|", "\\|")
-        names, values = (f"`{name}`" for name, _, _ in constants), (value(name, kind, text, known) for name, kind, text in constants)
-        yield f"| {', '.join(names)} | {', '.join(values)} | {meaning} |\n"
+def row(root: Path, description: str, directory: str, name: str) -> str:
+    for found, rust_type, expression in CONSTANT.findall((root / directory / "limits.rs").read_text()):
+        if found == name:
+            return f"| {description} | {value(name, rust_type, expression, definitions(root, directory))} | `{name}` |\n"
+    raise SystemExit(f"gen-reference: {directory}/limits.rs has no {name}; correct scripts/lib/limits_page.py")
 
 
 def limits_page(root: Path) -> str:
     parts = [HEAD]
-    for title, directories in SECTIONS.items():
-        table = "".join(row for directory in directories for row in rows((root / directory / "limits.rs").read_text()))
-        parts.append(f"## {title}\n\n| name | value | meaning |\n|---|---|---|\n{table}")
+    for title, limits in SECTIONS.items():
+        table = "".join(row(root, *limit) for limit in limits)
+        parts.append(f"## {title}\n\n| what | at most | constant |\n|---|---|---|\n{table}")
     return "\n".join(parts)

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import yaml  # type: ignore[import]
 from common import ROOT
-from limits_page import CONSTANT, number
+from constants_page import CONSTANT, number
 
 CLASSIFIED = Path(__file__).with_name("classified.yaml")
 # The bounds on single fields are next to their checks.
