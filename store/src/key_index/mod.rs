@@ -42,7 +42,7 @@ struct Sizes {
     /// A span of small values is indexed from this many keys on, and any other from this many bytes of values.
     keys_least: usize,
     value_bytes_least: usize,
-    /// Bytes of values in the span of a new segment. A load ends after twice as many, with those of the keys.
+    /// Bytes of values in the span of a new segment. A load ends after twice as many bytes of keys and values.
     load_bytes: usize,
     dead_rows_least: u64,
     dead_rows_per_key: u64,

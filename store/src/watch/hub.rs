@@ -234,7 +234,7 @@ impl Inner {
 
     fn remember(&mut self, revision: Arc<Revision>) {
         if revision.lacks_values {
-            // The ring may have no gap.
+            // The ring must not have gaps, so the older revisions go too.
             self.ring.clear();
             self.ring_bytes = 0;
             return;

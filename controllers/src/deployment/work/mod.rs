@@ -11,7 +11,7 @@ use super::plan::{Plan, Write};
 use super::rollback::{self, Rollback};
 use super::{Deployments, now_in_seconds, revision, status};
 use crate::runtime::{
-    Lead, ReconcileError, api, is_already_exists, is_not_found, is_terminating, update, update_status,
+    Lead, ReconcileError, api, is_already_exists, is_not_found, is_terminating, message, update, update_status,
 };
 
 const TEMPLATE_MUTATED: &str = "admission changes the pod template of the ReplicaSet, so that it differs from the \
@@ -100,7 +100,7 @@ impl Deployments {
         };
         if !is_already_exists(&error) {
             if !is_terminating(&error) {
-                self.report_failure(current, name, &message_of(&error), lead).await?;
+                self.report_failure(current, name, &message(&error), lead).await?;
             }
             return Err(api(format!("create {name}"))(error));
         }
@@ -142,13 +142,6 @@ impl Deployments {
             status::new_condition(status::PROGRESSING, "False", status::SET_FAILED, message, now_in_seconds());
         status::set_condition(next.conditions.get_or_insert_default(), condition);
         if current.status.as_ref() == Some(&next) { Ok(()) } else { write_status(current, next, lead).await }
-    }
-}
-
-fn message_of(error: &kube::Error) -> String {
-    match error {
-        kube::Error::Api(status) => status.message.clone(),
-        other => other.to_string(),
     }
 }
 

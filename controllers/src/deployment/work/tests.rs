@@ -79,7 +79,8 @@ async fn denied_cleanup_does_not_block_the_status() {
     assert_eq!(api.take_writes()[1..], ["PATCH /apis/apps/v1/namespaces/ns/deployments/web/status"]);
 }
 
-/// Creates a set whose name is taken by an own set of another template. Returns the status patches.
+/// Creates a ReplicaSet whose name is taken by one of the same Deployment with another template. Returns the status
+/// patches.
 async fn create_over_own_set(admission_mutates: bool) -> Vec<Value> {
     let patches: Arc<Mutex<Vec<Value>>> = Arc::default();
     let seen = Arc::clone(&patches);
