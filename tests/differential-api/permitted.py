@@ -16,6 +16,8 @@ class Permission:
     reason: str
     case: str
     difference: str
+    # Whether it occurs depends on the speed of the run.
+    depends_on_timing: bool
     uses: int = 0
 
     def covers(self, case: Case, difference: Difference) -> bool:
@@ -25,4 +27,5 @@ class Permission:
 def read_permissions(path: Path) -> list[Permission]:
     file = configparser.ConfigParser(interpolation=None)
     file.read_string(path.read_text())
-    return [Permission(reason, file[reason].get("case", ""), file[reason]["difference"]) for reason in file.sections()]
+    entries = [file[reason] for reason in file.sections()]
+    return [Permission(entry.name, entry.get("case", ""), entry["difference"], entry.getboolean("timing", False)) for entry in entries]
