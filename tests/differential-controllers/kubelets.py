@@ -73,7 +73,8 @@ class Kubelets:
             return
         elif is_terminating(pod) and phase in ("Pending", "Running"):
             self.report(pod, "fail")
-        elif meta.get("deletionGracePeriodSeconds"):
+        # Upstream deletes a pod in two writes. If the client is killed between them, the pod stays, without a grace period.
+        elif meta.get("deletionGracePeriodSeconds") or (is_terminating(pod) and not meta.get("finalizers")):
             self.api.call("DELETE", path_of(pod), {"gracePeriodSeconds": 0, "preconditions": {"uid": meta["uid"]}})
         elif phase == "Pending":
             self.report(pod, image)
