@@ -121,6 +121,11 @@ fn mounts_images(name: &str, version: &str) -> bool {
     }
 }
 
+/// Rounds a timeout up, because what is left of a grace period of 3 s is just under 3 s.
+fn whole_seconds(timeout: Duration) -> i64 {
+    i64::try_from(timeout.as_millis().div_ceil(1000)).unwrap_or(i64::MAX)
+}
+
 /// Removing what is already gone is success: the runtime's state is what counts.
 fn gone_is_fine(result: Result<(), RuntimeError>) -> Result<(), RuntimeError> {
     match result {
@@ -260,8 +265,7 @@ impl Runtime for CriRuntime {
     }
 
     async fn stop_container(&self, id: &str, grace: Duration) -> Result<(), RuntimeError> {
-        let timeout = i64::try_from(grace.as_secs()).unwrap_or(i64::MAX);
-        let request = api::StopContainerRequest { container_id: id.to_owned(), timeout };
+        let request = api::StopContainerRequest { container_id: id.to_owned(), timeout: whole_seconds(grace) };
         let mut client = self.runtime.clone();
         let limit = grace.saturating_add(limits::RUNTIME_CALL);
         gone_is_fine(call("StopContainer", limit, client.stop_container(request)).await.map(|_| ()))
@@ -314,7 +318,7 @@ impl Runtime for CriRuntime {
     }
 
     async fn run_command(&self, id: &str, command: &[String], limit: Duration) -> Result<CommandOutput, RuntimeError> {
-        let timeout = i64::try_from(limit.as_secs().max(1)).unwrap_or(i64::MAX);
+        let timeout = whole_seconds(limit).max(1);
         let request = api::ExecSyncRequest { container_id: id.to_owned(), cmd: command.to_vec(), timeout };
         let mut client = self.runtime.clone();
         // The runtime enforces the timeout itself; ours only guards against a runtime that hangs.
@@ -401,6 +405,13 @@ impl Runtime for CriRuntime {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn grace_period_is_not_shortened_by_rounding() {
+        let timeouts = [0, 2999, 3000, 3001].map(Duration::from_millis);
+        assert_eq!(timeouts.map(whole_seconds), [0, 3, 3, 4]);
+        assert_eq!(whole_seconds(Duration::MAX), i64::MAX);
+    }
 
     #[test]
     fn versions_that_mount_images() {
