@@ -40,6 +40,11 @@ pub fn is_flapping(status: &Value) -> bool {
     (number(status, "/restartCount") > 1 || before["reason"] == "OOMKilled") && is_recent() == Some(true)
 }
 
+/// Whether the runtime did not see the container end, as when its machine loses power.
+fn is_lost(ended: &Value) -> bool {
+    matches!(text(ended, "/reason"), "Unknown" | "ContainerStatusUnknown")
+}
+
 /// Returns the finding about a container, or `None` if it is healthy.
 pub fn explain(facts: Facts<'_>) -> Option<Finding> {
     let Facts { me, member, status, events, .. } = facts;
@@ -52,14 +57,18 @@ pub fn explain(facts: Facts<'_>) -> Option<Finding> {
     }
     if state.get("running").is_some() {
         let crashed = || Finding { log: log(true), ..end(facts, before) };
+        // An init container runs again in each new sandbox, such as after a reboot.
+        let has_succeeded = is_to_end(member) && before["exitCode"] == 0;
+        let has_failed = before.is_object() && !has_succeeded && !is_lost(before);
+        let keeps_failing = has_failed && is_flapping(status);
         if status["ready"] == true && !is_to_end(member) {
-            return is_flapping(status).then(crashed);
+            return keeps_failing.then(crashed);
         }
         let kinds = if status["started"] == false { "Startup probe" } else { "Readiness probe" };
         return Some(match events.of_container(name, kinds) {
-            _ if killer(facts, before).is_some() || is_flapping(status) => crashed(),
+            _ if killer(facts, before).is_some() || keeps_failing => crashed(),
             Some(message) => Finding { log: log(false), ..probe::explain(member, false, message, facts.sockets) },
-            None if before.is_object() => crashed(),
+            None if has_failed => crashed(),
             None if is_to_end(member) => {
                 let time = span(age(text(state, "/running/startedAt")).unwrap_or(0));
                 Finding {

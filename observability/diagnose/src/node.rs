@@ -7,6 +7,7 @@ use crate::finding::{Cause, Finding};
 use crate::inquiry::{Inquiry, condition, quoted, text};
 use crate::kind::{Kind, ObjectRef};
 
+const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 const PATH_BROKEN: &str = "NetworkPathBroken";
 const PRESSURES: [(&str, &str); 3] =
     [("MemoryPressure", "memory"), ("DiskPressure", "disk"), ("PIDPressure", "process IDs")];
@@ -27,8 +28,13 @@ pub fn explain(inquiry: &mut Inquiry<'_>, node: &Value) -> Finding {
         let since =
             condition(node, "Ready", "Unknown").map(|lost| format!(" since {}", text(lost, "/lastTransitionTime")));
         inquiry.note(&me, format!("is silent{}", since.unwrap_or_default()));
+        let removal = if node["metadata"]["labels"].get(CONTROL_PLANE).is_some() {
+            "see docs/operate/members.md#replacing-a-server.".to_owned()
+        } else {
+            format!("pintle node remove {name} --force")
+        };
         let next = format!(
-            "Start its machine and agent, and check their connection to the servers. If it is gone for good: kubectl delete {me}"
+            "Start its machine and agent, and check their connection to the servers. If it is gone for good: {removal}"
         );
         return Finding::broken(Cause::Node, format!("The agent of {name} does not report to the servers."), next);
     }

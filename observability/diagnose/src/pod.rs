@@ -154,6 +154,11 @@ async fn of_node(inquiry: &mut Inquiry<'_>, me: &ObjectRef, pod: &Value, name: &
             }
             Some(finding)
         }
+        // The scheduler or the node sets this condition, so the node has existed.
+        Found::Missing if condition(pod, "PodScheduled", "True").is_some() => {
+            let next = "The pod is deleted within a minute. If it has a controller, that replaces it.";
+            Some(Finding::broken(Cause::Node, format!("Its node {name} was removed."), next))
+        }
         Found::Missing => {
             let next = "Name a node of `kubectl get nodes` in spec.nodeName, or leave that field to the scheduler.";
             Some(Finding::broken(
@@ -225,9 +230,16 @@ fn ended(me: &ObjectRef, pod: &Value) -> Option<Finding> {
 
 /// The finding about a pod whose volumes or sandbox are not there.
 fn before_containers(me: &ObjectRef, pod: &Value, events: &Events) -> Option<Finding> {
-    if condition(pod, "PodReadyToStartContainers", "True").is_some() || text(pod, "/status/phase") != "Pending" {
+    let lacks_sandbox = match text(pod, "/status/phase") {
+        "Pending" => condition(pod, "PodReadyToStartContainers", "True").is_none(),
+        // A pod keeps this phase while it is started again after a reboot.
+        "Running" => condition(pod, "PodReadyToStartContainers", "False").is_some(),
+        _ => false,
+    };
+    if !lacks_sandbox {
         return None;
     }
+
     let (reason, message) = events.last(&BEFORE_CONTAINERS.map(|(reasons, ..)| reasons).concat())?;
     let (_, cause, next) = BEFORE_CONTAINERS.iter().find(|(reasons, ..)| reasons.contains(&reason))?;
     Some(container::missing(me, message).unwrap_or_else(|| {

@@ -89,7 +89,8 @@ pub(super) static RULES: [Rule; 22] = [
         name: "QuorumAtRisk",
         severity: "critical",
         check: quorum,
-        next: "Restart the missing servers or add one. Do not stop another server until then.",
+        next: "Start the servers that are down, or replace them; if none is down, add one. Do not stop another server \
+               until then.",
     },
     Rule {
         name: "StoreAlarm",
@@ -126,7 +127,8 @@ pub(super) static RULES: [Rule; 22] = [
         name: "ServerDown",
         severity: "warning",
         check: down,
-        next: "Check the machine, and run `pintle status` on it.",
+        next: "Check the machine, and run `pintle status` on it. If it is gone for good, see \
+               docs/operate/members.md#replacing-a-server.",
     },
     Rule {
         name: "FrequentElections",

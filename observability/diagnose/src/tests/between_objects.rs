@@ -8,7 +8,7 @@ use crate::finding::{Cause, Finding, Verdict};
 const LOCKED: &str = "Database at /data/db/LOCK is already locked by another process";
 
 #[track_caller]
-fn check(finding: &Finding, verdict: Verdict, words: &[&str]) {
+pub(super) fn check(finding: &Finding, verdict: Verdict, words: &[&str]) {
     let text = format!("{} {}", finding.sentence, finding.next);
     assert!(finding.verdict == verdict && words.iter().all(|word| text.contains(word)), "{finding:?}");
 }
@@ -288,10 +288,13 @@ fn local_volume_is_traced_to_its_cordoned_removed_or_replaced_node() {
     }
 
     let pending = with(replica("new", claim()), "", "status", json!({"phase": "Pending"}));
+    let status = json!({"phase": "Running", "conditions": [{"type": "PodReadyToStartContainers", "status": "False"}]});
+    let restarted = with(replica("new", claim()), "", "status", status);
     for (path, words) in [("/volumes/v", "-n a delete pvc/data pod/x"), ("/srv", "Fix the volume")] {
         let message = format!("volume v: hostPath type check failed: {path} is not a directory");
         let events = ("/events", json!([{"reason": "FailedMount", "message": message}]));
-        check(&explain(pending.clone(), events), Verdict::Broken, &[words]);
+        check(&explain(pending.clone(), events.clone()), Verdict::Broken, &[words]);
+        check(&explain(restarted.clone(), events), Verdict::Broken, &[words]);
     }
 }
 

@@ -2,6 +2,7 @@
 //! `tests/tests/why.rs` uses real ones.
 
 mod between_objects;
+mod lost_machine;
 
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
