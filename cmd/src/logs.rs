@@ -57,7 +57,7 @@ pub struct LogsArgs {
     /// The pods that match this label selector now
     #[arg(short = 'l', long, group = "source", value_name = "LABELS")]
     selector: Option<String>,
-    /// List who has created, changed or deleted objects instead
+    /// List who has created, changed or deleted objects instead; select one with `-g NAME`
     #[arg(long, group = "source", conflicts_with = "container")]
     changes: bool,
     /// kubectl's flags for what is always shown: earlier containers, all containers, times and pod names.

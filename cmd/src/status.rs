@@ -14,7 +14,7 @@ use pintle_local::control;
 use pintle_local::state::{DEFAULT, Layout, clusters, command};
 
 use crate::access::{Access, AccessArgs};
-use crate::admin::{any_server, broken_paths, report};
+use crate::admin::{any_server, node_health, report};
 use crate::init::{ADMIN_KUBECONFIG, SERVICE_DIRECTORY};
 use crate::install::{self, Installation};
 
@@ -36,7 +36,7 @@ pub struct StatusArgs {
 pub async fn run(mut args: StatusArgs) -> Result<()> {
     args.name = args.access.local_cluster.take().unwrap_or(args.name);
     let of =
-        async |access: &AccessArgs| by_kubeconfig(with_paths(&Access::open(access).await?, access).await?, args.output);
+        async |access: &AccessArgs| by_kubeconfig(with_nodes(&Access::open(access).await?, access).await?, args.output);
     if args.access.is_given() {
         return of(&args.access).await;
     }
@@ -51,7 +51,7 @@ pub async fn run(mut args: StatusArgs) -> Result<()> {
         if args.name == DEFAULT
             && let Ok(current) = Access::open(&args.access).await
         {
-            match with_paths(&current, &args.access).await {
+            match with_nodes(&current, &args.access).await {
                 Ok(status) => return by_kubeconfig(status, args.output),
                 Err(error) => println!("The kubeconfig names no running pintle cluster: {error:#}"),
             }
@@ -99,7 +99,7 @@ pub async fn run(mut args: StatusArgs) -> Result<()> {
     if leader.is_some()
         && let Ok(access) = Access::open(&AccessArgs::file(layout.kubeconfig())).await
     {
-        findings.problems.extend(broken_paths::fetch(&access).await);
+        findings.problems.extend(node_health::fetch(&access).await.problems);
     }
     // The balancer may have led to a server of another history.
     let details = details.filter(|details| !foreign.contains_key(&details.cluster.server));
@@ -138,11 +138,12 @@ pub async fn run(mut args: StatusArgs) -> Result<()> {
     Err(exit::with(Exit::Unhealthy, "the cluster is not healthy".to_owned()))
 }
 
-/// Fetches the status of the servers, and adds the broken paths between nodes to its problems.
-async fn with_paths(access: &Access, args: &AccessArgs) -> Result<CheckedStatus> {
-    let (status, paths) = tokio::join!(any_server::status(access, args), broken_paths::fetch(access));
+/// Fetches the status of the servers, and adds what the nodes report.
+async fn with_nodes(access: &Access, args: &AccessArgs) -> Result<CheckedStatus> {
+    let (status, nodes) = tokio::join!(any_server::status(access, args), node_health::fetch(access));
     let mut status = status?;
-    status.findings.problems.extend(paths);
+    status.findings.problems.extend(nodes.problems);
+    status.findings.warnings.extend(nodes.warnings);
     Ok(status)
 }
 

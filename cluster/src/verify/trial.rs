@@ -70,7 +70,9 @@ pub async fn restore(recovery: &mut Recovery<'_>, wanted: &Wanted, scratch: &Scr
         let catalogue = recovery.copies.catalogue(recovery.cluster);
         let is_span = |it: &&Interval| it.history == recovered.point.history && it.from < it.to && !it.is_estimated;
         if catalogue.intervals().iter().filter(is_span).count() > 1 {
-            warnings.push("some earlier moments cannot be restored; `pintle backup list` shows the gaps".to_owned());
+            let text =
+                "these files lack some earlier moments; `pintle backup list` shows whether other servers have them";
+            warnings.push(text.to_owned());
         }
 
         let plan = catalogue.plan(Moment::Latest, recovery.history);

@@ -59,6 +59,7 @@ pub(crate) async fn run(command: MemberCommand) -> Result<()> {
             let path = format!("{}/{}", admin_api::MEMBERS, segment(&name));
             let status: ClusterStatus = Admin::open(&access).await?.send(Method::DELETE, &path, &json!({})).await?;
             println!("{name} is removed. If it still runs, it stops within 15 s; then run `pintle uninstall` there.");
+            println!("If the machine is also a node, remove that too: `pintle node remove {name}`.");
             println!("It still has the cluster's keys; unless you wipe it, replace them with `pintle rotate all`.");
             status.quorum_advice().iter().for_each(|text| eprintln!("warning: {text}"));
         }

@@ -2,10 +2,10 @@
 //! `server/admin` has the routes.
 
 pub(crate) mod any_server;
-pub(crate) mod broken_paths;
 pub(crate) mod fencing;
 pub(crate) mod member;
 pub(crate) mod node;
+pub(crate) mod node_health;
 pub(crate) mod report;
 pub(crate) mod rotate;
 pub(crate) mod support;

@@ -17,7 +17,7 @@ use pintle_node::join::Identity;
 use super::client::{Client, NodeReady};
 use super::systemd::{self, Unit};
 use super::{Installation, address_change};
-use crate::admin::{broken_paths, fencing, report};
+use crate::admin::{fencing, node_health, report};
 use crate::agent::AgentConfig;
 use crate::server::ServerConfig;
 
@@ -143,7 +143,7 @@ async fn cluster(
         .collect();
     let ready = nodes.len() - not_ready.len();
     problems.extend(not_ready.into_iter().take(NODES_SHOWN));
-    problems.extend(broken_paths::problems(nodes));
+    problems.extend(node_health::broken_paths(nodes));
     problems.extend(fencing::problems(nodes));
     Ok(format!("{servers}, {leader}, {ready}/{} nodes Ready. API at https://{api}.", nodes.len()))
 }
@@ -167,7 +167,7 @@ async fn node(config: &AgentConfig, group: &Group, problems: &mut Vec<String>) -
         Ok(Some(node)) => match NodeReady::of(&node).problem {
             None => {
                 problems.extend(fencing::problems(std::slice::from_ref(&node)));
-                ("is Ready", broken_paths::problems(std::slice::from_ref(&node)).pop())
+                ("is Ready", node_health::broken_paths(std::slice::from_ref(&node)).pop())
             }
             problem => ("is not Ready", problem),
         },

@@ -145,13 +145,21 @@ impl<'a> Destination<'a> {
             println!("{}", new_keys::WHAT_MUST_REJOIN);
         }
         println!("The cluster is ready to start, with {} as its only server.\n\nnext:", config.name);
-        match self.config_file {
-            Some(path) => println!("  pintle server --config {}", path.display()),
-            None => init::print_start(&directory),
-        }
+        println!("  {}", self.start_command(&directory));
         println!("  pintle token create --server");
         println!("  on each other server: pintle install --join {} --token TOKEN", config.myself()?.api);
         Ok(())
+    }
+
+    /// For a service, the command returns only when the server is ready for the next one.
+    fn start_command(&self, directory: &Path) -> String {
+        if self.config_file.is_some() || directory != Path::new(init::SERVICE_DIRECTORY) {
+            format!("pintle server --config {}", self.config_path(directory).display())
+        } else if self.existing.is_some() {
+            "systemctl enable --now pintle-server".to_owned()
+        } else {
+            "pintle install".to_owned()
+        }
     }
 
     /// Returns the server's configuration.
@@ -520,7 +528,7 @@ fn cluster_of(config: &ServerConfig) -> Result<OldCluster> {
     cluster.add_members(&record::known_members(&config.pki_dir, &config.name, &config.members));
     cluster.add_members(&roster::read(&config.data_dir).unwrap_or_default().members);
     if let Some(address) = config.api_address {
-        cluster.add_address(address, config.listen_api.port());
+        cluster.add_virtual_ip(address, config.listen_api.port());
     }
     if let Ok(keys) = Authority::load(&config.pki_dir) {
         cluster.cas.add_keys(&keys)?;

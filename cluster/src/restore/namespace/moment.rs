@@ -53,7 +53,10 @@ impl Moment {
         }
 
         let Some(own) = objects.iter().find(|old| old.is_namespace()) else {
-            bail!("namespace {namespace} did not exist at {time:.0}");
+            bail!(
+                "namespace {namespace} did not exist at {time:.0}; `pintle logs --changes -A` shows when it was \
+                 created and deleted"
+            );
         };
         ensure!(
             !is_terminating(&own.object),

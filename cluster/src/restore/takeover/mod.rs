@@ -33,6 +33,8 @@ pub struct OldCluster {
     /// The server whose data directory the restore has locked.
     pub own_name: Option<String>,
     contacts: BTreeSet<Contact>,
+    /// Those addresses of the contacts that no machine holds while the servers are stopped.
+    virtual_addresses: BTreeSet<String>,
     /// The backup targets in which a new file would prove that a server runs.
     watched: Vec<Watched>,
 }
@@ -56,14 +58,20 @@ impl OldCluster {
     }
 
     /// Adds an address that belongs to no particular server.
-    pub fn add_address(&mut self, ip: IpAddr, port: u16) {
-        self.contacts.insert(Contact { server: None, address: SocketAddr::new(ip, port).to_string() });
+    fn add_address(&mut self, address: SocketAddr) {
+        self.contacts.insert(Contact { server: None, address: address.to_string() });
+    }
+
+    pub fn add_virtual_ip(&mut self, ip: IpAddr, port: u16) {
+        let address = SocketAddr::new(ip, port);
+        self.add_address(address);
+        self.virtual_addresses.insert(address.to_string());
     }
 
     pub fn add_bundle(&mut self, bundle: &Bundle) -> Result<()> {
         self.add_members(&bundle.members);
         if let Some(ip) = bundle.settings["api-address"].as_str().and_then(|text| text.parse().ok()) {
-            self.add_address(ip, bundle.ports[0]);
+            self.add_virtual_ip(ip, bundle.ports[0]);
         }
         self.cas.add_keys(&bundle.keys)
     }
@@ -74,13 +82,13 @@ impl OldCluster {
             self.add_members(record.member.as_slice());
             let api = record.member.as_ref().and_then(|member| member.api.parse::<SocketAddr>().ok());
             if let (Some(ip), Some(api)) = (record.api_address, api) {
-                self.add_address(ip, api.port());
+                self.add_virtual_ip(ip, api.port());
             }
         }
         // The data of a rehearsal may still list the servers of the cluster that it was copied from.
         if !contents.is_rehearsal() {
             for address in &contents.api_endpoints {
-                self.add_address(address.ip(), address.port());
+                self.add_address(*address);
             }
         }
         if let Some(certificate) = &contents.ca_certificate {
@@ -127,11 +135,12 @@ impl OldCluster {
             count => format!("none responds at {count} addresses"),
         };
         progress.done(step, &summary);
-        if !survey.unreachable.is_empty() {
+        let unreachable = &survey.unreachable - &self.virtual_addresses;
+        if !unreachable.is_empty() {
             progress.note(&plain(&format!(
                 "warning: {} cannot be reached. If a server is still installed there, keep it stopped until it joins \
                  the restored cluster",
-                plan::list(&survey.unreachable)
+                plan::list(&unreachable)
             )));
         }
         Ok(())

@@ -154,7 +154,8 @@ async fn drive(servers: &mut Servers, id: &str, progress: &Progress) -> Result<w
     let mut marked_at = clock::now();
     loop {
         let poll = Poll { mark: mark.clone(), stalled_seconds: marked_at.elapsed().as_secs() };
-        let on_retry = |reason: &str| display.wait(&format!("a server: {reason}"));
+        // Connections break whenever a server restarts. If none responds in time, the error has the reason.
+        let on_retry = |_: &str| display.wait("a server to respond");
         let state: wire::Progress = servers.send(Method::POST, &path, serde_json::to_vec(&poll)?, on_retry).await?;
         display.show(&state);
         if !matches!(state.stage, Stage::Preparing | Stage::Installing) {
@@ -190,7 +191,10 @@ impl Display<'_> {
             self.finish_step(&format!("{machines} servers and nodes: {current} up to date, {left_out} left out"));
             self.done = Some(state.done.iter().cloned().collect());
         }
-        for machine in &state.done {
+        // A server and the agent on its machine finish together, but the server has restarted first.
+        let mut finished: Vec<&String> = state.done.iter().collect();
+        finished.sort_by_key(|machine| machine.starts_with("node "));
+        for machine in finished {
             let done = self.done.get_or_insert_default();
             if done.insert(machine.clone()) {
                 let detail = format!("{machine} ({}/{machines})", done.len());
