@@ -56,7 +56,10 @@ mod tests {
 
     #[test]
     fn nodes_that_are_not_ready_are_named() {
-        let node = |name: &str, ready: &str| json!({"metadata": {"name": name}, "status": {"conditions": [{"type": "Ready", "status": ready}]}});
+        let node = |name: &str, ready: &str| {
+            let conditions = json!([{"type": "Ready", "status": ready}]);
+            json!({"metadata": {"name": name}, "status": {"conditions": conditions}})
+        };
         let nodes = [node("a", "True"), node("b", "Unknown"), json!({"metadata": {"name": "c"}})];
         assert_eq!(
             not_ready(&nodes),
