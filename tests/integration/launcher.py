@@ -8,6 +8,7 @@ import http.client
 import ipaddress
 import json
 import os
+import shutil
 import ssl
 import subprocess
 import sys
@@ -88,6 +89,8 @@ class Server:
         self.is_new = not self.directory.exists()
         if self.is_new:
             self.directory.mkdir()
+            # A server records its cluster beside its keys, and then refuses to start without that cluster's data.
+            shutil.copytree(self.pki, self.directory / "pki")
             (self.directory / "address").write_text(str(ipaddress.ip_address("127.1.0.0") + os.getpid()))
         self.host = (self.directory / "address").read_text()
 
@@ -130,7 +133,7 @@ class Server:
             "members": [{"name": "server", "id": 1, **listeners}],
             **{f"listen-{name}": address for name, address in listeners.items()},
             "data-dir": str(self.directory / "data"),
-            "pki-dir": str(self.pki),
+            "pki-dir": str(self.directory / "pki"),
             "service-cidr": "10.0.0.0/16",
             "external-ip-ranges": ["0.0.0.0/0"],
             "records": {f"{kind}-size": "0" for kind in ("metrics", "logs", "audit", "events")},
