@@ -33,6 +33,8 @@ use_toolchain() {
     export "CC_$target=${tool_prefix}gcc" "CXX_$target=${tool_prefix}g++" "AR_$target=${tool_prefix}ar"
     export "RANLIB_$target=${tool_prefix}ranlib" "BINDGEN_EXTRA_CLANG_ARGS_$target=--sysroot='$sysroot'"
     export "CARGO_TARGET_${target^^}_LINKER=$PWD/scripts/lib/static-runtime-linker" PINTLE_LINKER=${tool_prefix}gcc
+    # Build scripts have another linker in a cross build. In one directory, each architecture would make the other compile everything again.
+    is_native || export CARGO_BUILD_BUILD_DIR=$CARGO_TARGET_DIR/cross
 }
 
 # Runs a binary of the selected architecture: BINARY ARGUMENT...
