@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io;
+use std::os::fd::AsRawFd;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -16,7 +17,7 @@ use hyper::body::{Bytes, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use nix::sys::socket::{setsockopt, sockopt};
+use nix::sys::socket::{Shutdown, setsockopt, shutdown, sockopt};
 use pintle_api::family::Family;
 use pintle_base::backoff::Backoff;
 use pintle_base::clock;
@@ -123,15 +124,23 @@ async fn listen(family: Family, port: u16, health: &watch::Receiver<Health>, soc
         }
     }
 
-    // Closing the listener would reset the connections in its queue.
-    let listener = listener.into_std()?;
-    for stream in listener.incoming().map_while(Result::ok).take(limits::HEALTH_CONNECTIONS) {
-        stream.set_nonblocking(true)?;
-        connections.push(handle(TcpStream::from_std(stream)?));
-    }
-    drop(listener);
+    connections.extend(stop_listening(listener)?.into_iter().map(handle));
     while connections.next().await.is_some() {}
     Ok(())
+}
+
+/// Returns the connections in the listener's queue, which closing it would reset.
+fn stop_listening(listener: TcpListener) -> io::Result<Vec<TcpStream>> {
+    let listener = listener.into_std()?;
+    let mut queued = Vec::new();
+    for stream in listener.incoming().map_while(Result::ok).take(limits::HEALTH_CONNECTIONS) {
+        stream.set_nonblocking(true)?;
+        queued.push(TcpStream::from_std(stream)?);
+    }
+
+    // A child process has a copy of the socket until its exec, and would get connections that nobody accepts.
+    shutdown(listener.as_raw_fd(), Shutdown::Read)?;
+    Ok(queued)
 }
 
 async fn converse(stream: TcpStream, port: u16, health: &watch::Receiver<Health>) {
@@ -170,6 +179,7 @@ fn respond(port: u16, health: &Health) -> http::Response<Full<Bytes>> {
 #[cfg(test)]
 mod tests {
     use std::net::Ipv4Addr;
+    use std::os::fd::AsFd;
 
     use super::*;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -215,6 +225,18 @@ mod tests {
             () = serve(Family::V4, new.subscribe(), &new_sockets) => panic!("it must not end"),
             () = story => (),
         }
+    }
+
+    #[tokio::test]
+    async fn copy_of_a_stopped_listener_gets_no_connections() {
+        let port = pintle_base::ports::free().expect("a port");
+        let listener = bind(Family::V4, port).expect("a listener");
+        let _copy = listener.as_fd().try_clone_to_owned().expect("a copy");
+
+        stop_listening(listener).expect("stopped");
+
+        let error = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.expect_err("nothing listens");
+        assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
     }
 
     #[tokio::test]

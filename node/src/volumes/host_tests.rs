@@ -21,7 +21,9 @@ impl Drop for Host {
 }
 
 fn on_host(test: impl FnOnce(&Host) + Send + 'static) {
-    let thread = std::thread::spawn(|| {
+    // A skip is recorded under the name of its thread.
+    let name = std::thread::current().name().expect("a test's thread").to_owned();
+    let thread = std::thread::Builder::new().name(name).spawn(|| {
         if let Err(error) = nix::sched::unshare(CloneFlags::CLONE_NEWNS) {
             return pintle_base::testing::skip(format_args!("a mount namespace is refused: {error}"));
         }
@@ -33,7 +35,7 @@ fn on_host(test: impl FnOnce(&Host) + Send + 'static) {
         propagate(host.0.path(), MsFlags::MS_SHARED).expect("shared");
         test(&host);
     });
-    thread.join().expect("the test passes");
+    thread.expect("a thread").join().expect("the test passes");
 }
 
 impl Host {
