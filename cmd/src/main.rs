@@ -272,9 +272,9 @@ fn run(cli: Cli) -> Result<()> {
     let balancer = matches!(&cli.command, Command::Cluster(command) if command.is_proxy());
     // A benchmark must stop its processes and remove its data even if its output pipe closes.
     let bench = matches!(cli.command, Command::Bench(_));
-    // A browser that disconnects must not kill the relay.
+    // The relay serves browsers, whether or not its output is read.
     let relay = matches!(cli.command, Command::Dashboard(_));
-    // These commands must not die halfway because a server or the container runtime closes a connection.
+    // These commands must not die halfway because nobody reads their progress.
     let installer = matches!(
         cli.command,
         Command::Install(_)
@@ -284,19 +284,13 @@ fn run(cli: Cli) -> Result<()> {
             | Command::Rotate(_)
             | Command::Upgrade(_)
     );
-    // These commands outlast a connection that a bucket resets, and restore the signal before they print.
-    let reads_bucket = matches!(
+    // These commands must first remove the files that they decrypt.
+    let decrypts = matches!(
         cli.command,
-        Command::Backup(
-            BackupCommand::Export(_)
-                | BackupCommand::Other(
-                    backup::command::BackupCommand::Verify(_)
-                        | backup::command::BackupCommand::List { source: Some(_), .. }
-                )
-        )
+        Command::Backup(BackupCommand::Export(_) | BackupCommand::Other(backup::command::BackupCommand::Verify(_)))
     );
-    if !daemon && !balancer && !bench && !relay && !installer && !reads_bucket {
-        signals::restore_sigpipe();
+    if !daemon && !balancer && !bench && !relay && !installer && !decrypts {
+        signals::exit_on_closed_output();
     }
     // These commands expect servers to be down, and report that themselves.
     let probes_servers = installer || matches!(cli.command, Command::Status(_));

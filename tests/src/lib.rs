@@ -9,6 +9,7 @@ pub mod etcd;
 pub mod gateways;
 pub mod store;
 
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
@@ -96,6 +97,7 @@ pub fn can_run_containers() -> Result<(), String> {
 /// The exit code and output of a finished command.
 #[derive(Debug)]
 pub struct Ran {
+    /// After a signal, its number negated.
     pub code: i32,
     pub stdout: String,
     pub stderr: String,
@@ -517,7 +519,7 @@ fn ran_with(command: &mut Command, input: &str) -> Vec<u8> {
 
 fn result(output: Output) -> Ran {
     Ran {
-        code: output.status.code().unwrap_or(-1),
+        code: output.status.code().unwrap_or_else(|| -output.status.signal().unwrap_or(1)),
         stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
         stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
     }

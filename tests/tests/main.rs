@@ -4,6 +4,7 @@
 mod acme;
 mod balancers;
 mod bench_store;
+mod broken_pipes;
 mod cloud;
 mod cluster;
 mod conformance;

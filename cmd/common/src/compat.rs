@@ -18,3 +18,8 @@ pub struct RotationRequest {
     #[serde(default)]
     pub may_retire: bool,
 }
+
+/// Makes a command exit silently when its output closes.
+pub fn restore_sigpipe() {
+    crate::signals::exit_on_closed_output();
+}

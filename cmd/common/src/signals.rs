@@ -1,20 +1,40 @@
-//! SIGTERM and SIGINT stop a process's task group; a second one ends the process at once.
+//! SIGTERM and SIGINT stop a process's task group; a second one ends the process at once. SIGPIPE ends a command whose
+//! output is closed.
 
 use anyhow::{Context, Result};
 use nix::sys::signal::{SigHandler, Signal};
 use pintle_base::task::Group;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Restores the default SIGPIPE action, so that a command exits silently when its pipe closes
-/// (`pintle status | head -1`).
+pub use crate::compat::restore_sigpipe;
+
+/// Internal. Makes a command exit silently when its output closes (`pintle status | head -1`).
 ///
+/// SIGPIPE's default action would do that too, but also when a server closes its connection.
 /// Not for servers and agents, which must survive a broken log pipe.
-pub fn restore_sigpipe() {
-    // SAFETY: the default action has no handler that could run.
+#[doc(hidden)]
+pub fn exit_on_closed_output() {
+    // SAFETY: the handler calls only async-signal-safe functions.
     #[allow(unsafe_code)]
-    let restored = unsafe { nix::sys::signal::signal(Signal::SIGPIPE, SigHandler::SigDfl) };
-    if let Err(error) = restored {
+    let installed = unsafe { nix::sys::signal::signal(Signal::SIGPIPE, SigHandler::Handler(on_sigpipe)) };
+    if let Err(error) = installed {
         tracing::debug!(%error, "SIGPIPE stays ignored");
+    }
+}
+
+/// If this returns, the write that caused the signal fails with EPIPE.
+#[allow(unsafe_code)]
+extern "C" fn on_sigpipe(signal: libc::c_int) {
+    let mut outputs = [libc::STDOUT_FILENO, libc::STDERR_FILENO].map(|fd| libc::pollfd { fd, events: 0, revents: 0 });
+    // SAFETY: the array has two elements.
+    unsafe { libc::poll(outputs.as_mut_ptr(), 2, 0) };
+
+    if outputs.iter().any(|output| output.revents & (libc::POLLERR | libc::POLLHUP) != 0) {
+        // SAFETY: the default action has no handler that could run.
+        unsafe {
+            libc::signal(signal, libc::SIG_DFL);
+            libc::raise(signal);
+        }
     }
 }
 

@@ -63,7 +63,7 @@ pub enum LocalCommand {
 }
 
 impl LocalCommand {
-    /// Whether the command serves connections, so that a client that disconnects must not end it with SIGPIPE.
+    /// Whether the command serves connections, so that SIGPIPE must never end it.
     pub fn is_proxy(&self) -> bool {
         matches!(self, Self::Cluster(ClusterCommand::Balance(_)) | Self::Forward(_))
     }

@@ -32,7 +32,6 @@ pub(super) async fn of_source(location: &str, reading: &SourceArgs) -> Result<Li
 
     let errors = errors.iter().map(|error| format!("{error:#}")).collect();
     let listing = recover::listing(copies, errors, secret).await;
-    pintle_common::signals::restore_sigpipe();
     Ok(listing)
 }
 

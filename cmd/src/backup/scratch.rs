@@ -18,7 +18,7 @@ pub(crate) async fn run_in<T>(scratch: Scratch, work: impl AsyncFnOnce(&Scratch)
         () = hangup => Err(129),
     };
     drop(scratch);
-    signals::restore_sigpipe();
+    signals::exit_on_closed_output();
     ended.unwrap_or_else(|code| pintle_base::process::exit(code))
 }
 

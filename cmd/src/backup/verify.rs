@@ -68,7 +68,7 @@ async fn ask_server(args: &VerifyArgs) -> Result<()> {
     let proof: Proof = progress.during(&step, admin.job(service::ROUTE, &json!({}))).await?;
     progress.done(step, &format!("{} keys", proof.keys));
     print_warnings(&proof, &progress);
-    signals::restore_sigpipe();
+    signals::exit_on_closed_output();
     for line in describe(&proof.backup, &proof) {
         println!("{}", plain(&line));
     }

@@ -50,7 +50,7 @@ pub fn refuse(error: &clap::Error, program: &str) -> ExitCode {
             failure.code
         }
         None => {
-            signals::restore_sigpipe();
+            signals::exit_on_closed_output();
             print!("{}", error.render());
             SUCCESS
         }
@@ -64,7 +64,7 @@ fn client(globals: grammar::Globals, command: grammar::Command, log_level: Optio
 
 /// Runs a store client to completion and returns etcdctl's exit code.
 fn run_client(run: impl Future<Output = pintle_etcdctl::Done>, log_level: Option<String>) -> ExitCode {
-    // SIGPIPE stays ignored: a member that closes its connection must not kill this process.
+    // SIGPIPE stays ignored: the client's printer notices a closed output.
     if let Err(error) = prepare(log_level.as_deref().unwrap_or("warn"), telemetry::Format::Text, &[]) {
         eprintln!("Error: {error:#}");
         return FAILURE;
@@ -91,7 +91,7 @@ fn etcd(program: &str, flags: &[OsString]) -> Result<()> {
     let flags: Vec<String> = flags.iter().map(|flag| flag.to_string_lossy().into_owned()).collect();
     match super::read(program, &flags)? {
         Etcd::Print(text) => {
-            signals::restore_sigpipe();
+            signals::exit_on_closed_output();
             print!("{text}");
             Ok(())
         }
