@@ -113,7 +113,10 @@ impl World {
                 EventType::Put => self.keys.insert(kv.key.clone(), kv.clone()),
                 EventType::Delete => self.keys.remove(&kv.key),
             };
-            self.owned.retain(|owned| event.r#type() == EventType::Put || owned.key != kv.key);
+            if event.r#type() == EventType::Delete {
+                // Events lag behind responses, so the key may have been acquired again since.
+                self.owned.retain(|owned| owned.key != kv.key || owned.revision > kv.mod_revision);
+            }
             self.history.push(event);
         }
     }
