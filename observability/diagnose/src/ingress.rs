@@ -160,12 +160,27 @@ pub(crate) async fn of_status(inquiry: &mut Inquiry<'_>, me: &ObjectRef, status:
         && [reason::NO_ENDPOINTS, reason::CONNECTION_FAILED, reason::INVALID_BACKEND].contains(&problem.reason.as_str())
     {
         let port = route.port.parse::<i64>().map_or_else(|_| Value::from(route.port.as_str()), Value::from);
-        let cause = service::as_backend(inquiry, &me.beside(Kind::Service, &route.service), &port).await;
+        let service = me.beside(Kind::Service, &route.service);
+        let cause = service::as_backend(inquiry, &service, &port).await;
         if cause.verdict.is_problem() {
             return cause;
         }
+
+        // A Service that selects pods has a problem unless one is ready. The proxies' status lags by some seconds.
+        if problem.reason == reason::NO_ENDPOINTS
+            && inquiry.read(&service.path()).await.is_ok_and(|it| selects_pods(&it))
+        {
+            let sentence =
+                format!("The Service {} has a ready pod, but the proxies do not report it yet.", quoted(&service.name));
+            let next = "Ask again in a moment. If this lasts, check the Service's EndpointSlices.".to_owned();
+            return Finding { next, ..Finding::waiting(sentence) };
+        }
     }
     of_problem(route, problem)
+}
+
+fn selects_pods(service: &Value) -> bool {
+    service["spec"]["selector"].as_object().is_some_and(|selector| !selector.is_empty())
 }
 
 fn of_problem(route: Option<&Route>, problem: &Problem) -> Finding {
@@ -265,12 +280,11 @@ async fn of_path(
     if protocol.is_empty() && is_ours {
         protocol.push_str(service::backend_port(&found, port).map_or("http", default_protocol));
     }
-    // The API server's proxy reaches only pods, and responds with 503 itself for other endpoints.
-    let selects_pods = found["spec"]["selector"].as_object().is_some_and(|selector| !selector.is_empty());
     let is_plain =
         path.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/-_.".contains(&byte)) && !path.contains("..");
+    // The API server's proxy reaches only pods, and responds with 503 itself for other endpoints.
     if inquiry.depth == Depth::Passive
-        || !selects_pods
+        || !selects_pods(&found)
         || !is_plain
         || !rewrite.is_empty()
         || !matches!(protocol.as_str(), "" | "http" | "https")

@@ -168,7 +168,10 @@ fn a_service_is_fine_only_if_something_is_known_to_listen() {
 
 /// Diagnoses an Ingress that the proxies serve. Its pod listens on port 443 and speaks only HTTPS.
 fn served_ingress(service_spec: Value, mut annotations: Value) -> Diagnosis {
-    annotations[pintle_rules::ingress_status::ANNOTATION] = json!("{}");
+    let status = &mut annotations[pintle_rules::ingress_status::ANNOTATION];
+    if status.is_null() {
+        *status = json!("{}");
+    }
     let backend = json!({"service": {"name": "web", "port": {"number": 443}}});
     let ingress = json!({"metadata": {"namespace": "a", "name": "x", "annotations": annotations},
         "spec": {"ingressClassName": "pintle", "defaultBackend": backend},
@@ -187,6 +190,21 @@ fn served_ingress(service_spec: Value, mut annotations: Value) -> Diagnosis {
         ("/https:web:443/proxy/", response),
     ];
     ask("ingresses", table)
+}
+
+#[test]
+fn ready_pod_that_the_proxies_do_not_report_yet_is_waited_for() {
+    let problem = json!({"reason": "NoReadyEndpoints", "message": "Service web has no ready pod", "failing": true});
+    let status = json!({"routes": [{"service": "web", "port": "443", "problems": [problem]}]});
+    let annotations = json!({pintle_rules::ingress_status::ANNOTATION: status.to_string()});
+    let ports = json!([{"port": 443, "targetPort": 443, "protocol": "TCP"}]);
+
+    let lagging = served_ingress(json!({"selector": {"a": "b"}, "ports": ports}), annotations.clone()).finding;
+    between_objects::check(&lagging, finding::Verdict::Waiting, &["has a ready pod", "EndpointSlices"]);
+
+    // Only the proxies tell whether an endpoint of a Service without a selector is ready.
+    let without_selector = served_ingress(json!({"ports": ports}), annotations).finding;
+    between_objects::check(&without_selector, finding::Verdict::Broken, &["has no ready pod"]);
 }
 
 #[test]
