@@ -2,6 +2,7 @@
 //! output is closed.
 
 use anyhow::{Context, Result};
+use nix::errno::Errno;
 use nix::sys::signal::{SigHandler, Signal};
 use pintle_base::task::Group;
 use tokio::signal::unix::{SignalKind, signal};
@@ -26,8 +27,11 @@ pub fn exit_on_closed_output() {
 #[allow(unsafe_code)]
 extern "C" fn on_sigpipe(signal: libc::c_int) {
     let mut outputs = [libc::STDOUT_FILENO, libc::STDERR_FILENO].map(|fd| libc::pollfd { fd, events: 0, revents: 0 });
+    // The interrupted code may be about to read errno.
+    let errno = Errno::last_raw();
     // SAFETY: the array has two elements.
     unsafe { libc::poll(outputs.as_mut_ptr(), 2, 0) };
+    Errno::set_raw(errno);
 
     if outputs.iter().any(|output| output.revents & (libc::POLLERR | libc::POLLHUP) != 0) {
         // SAFETY: the default action has no handler that could run.
