@@ -4,12 +4,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Instant;
 
 use pintle_proto::etcdserverpb::watch_create_request::FilterType;
 use pintle_proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use pintle_proto::mvccpb::Event;
 use pintle_proto::mvccpb::event::EventType;
 
+use super::DEADLINE;
 use super::generate::ROOT;
 use super::permitted::{self, Reference};
 use super::step::{Call, Step};
@@ -71,7 +73,13 @@ impl Pair {
         if let Call::Compact(_) = call {
             self.sync().await?; // a compaction may or may not cancel a lagging watch
         }
+        let began = Instant::now();
         let (mut ours, mut theirs) = tokio::join!(self.ours.call(call, user), self.theirs.call(call, user));
+        // Two timeouts are equal, but compare nothing, and leave both systems in an unknown state.
+        if began.elapsed() >= DEADLINE {
+            return Err(Difference::new(step, &ours, &theirs));
+        }
+
         *self.seen.entry(theirs.summary()).or_default() += 1;
         permitted::settle(self.reference, call, &mut ours, &mut theirs);
         self.world.learn(call, &mut theirs);

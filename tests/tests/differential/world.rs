@@ -129,3 +129,21 @@ impl World {
         self.watches.remove(&(stream, watch_id));
     }
 }
+
+#[test]
+fn late_event_of_an_unlock_does_not_release_the_next_holder() {
+    let key = Bytes::from("lock/1");
+    let deletion = |revision: i64| Event {
+        r#type: EventType::Delete.into(),
+        kv: Some(KeyValue { key: key.clone(), mod_revision: revision, ..KeyValue::default() }),
+        prev_kv: None,
+    };
+    let mut world = World::new(Reference::V3_5);
+    world.owned.push(Owned { name: "lock".into(), key: key.clone(), revision: 4, lease: 1 });
+
+    world.happened(vec![deletion(3)]);
+    assert_eq!(world.owned.len(), 1);
+
+    world.happened(vec![deletion(5)]);
+    assert!(world.owned.is_empty());
+}
