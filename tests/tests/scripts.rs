@@ -400,3 +400,18 @@ fn every_crate_is_tested_with_assertions_and_overflow_checks() {
         assert!(line.starts_with("\"*\" = "), "{line}");
     }
 }
+
+/// The gate leaves out the long suites, so otherwise only the release's checks would notice.
+#[test]
+fn every_ignored_black_box_test_is_an_expected_skip() {
+    let expected = fs::read_to_string(root().join(".ci/expected-skips")).expect("the expected skips");
+    let this_binary = std::env::current_exe().expect("the test binary");
+    let listed = ran(Command::new(this_binary).args(["--list", "--ignored"])).ok();
+
+    let ignored: Vec<&str> = listed.lines().filter_map(|line| line.strip_suffix(": test")).collect();
+    assert!(!ignored.is_empty(), "{listed}");
+    for test in ignored {
+        let name = format!("tests/{}", test.replacen("::", " ", 1));
+        assert!(expected.lines().any(|line| line == name), "add to .ci/expected-skips: {name}");
+    }
+}
