@@ -166,10 +166,8 @@ pub(crate) async fn of_status(inquiry: &mut Inquiry<'_>, me: &ObjectRef, status:
             return cause;
         }
 
-        // A Service that selects pods has a problem unless one is ready. The proxies' status lags by some seconds.
-        if problem.reason == reason::NO_ENDPOINTS
-            && inquiry.read(&service.path()).await.is_ok_and(|it| selects_pods(&it))
-        {
+        // The proxies' status lags by some seconds.
+        if problem.reason == reason::NO_ENDPOINTS && service::has_ready_pod(inquiry, &service).await {
             let sentence =
                 format!("The Service {} has a ready pod, but the proxies do not report it yet.", quoted(&service.name));
             let next = "Ask again in a moment. If this lasts, check the Service's EndpointSlices.".to_owned();
@@ -177,10 +175,6 @@ pub(crate) async fn of_status(inquiry: &mut Inquiry<'_>, me: &ObjectRef, status:
         }
     }
     of_problem(route, problem)
-}
-
-fn selects_pods(service: &Value) -> bool {
-    service["spec"]["selector"].as_object().is_some_and(|selector| !selector.is_empty())
 }
 
 fn of_problem(route: Option<&Route>, problem: &Problem) -> Finding {
@@ -284,7 +278,7 @@ async fn of_path(
         path.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/-_.".contains(&byte)) && !path.contains("..");
     // The API server's proxy reaches only pods, and responds with 503 itself for other endpoints.
     if inquiry.depth == Depth::Passive
-        || !selects_pods(&found)
+        || !service::selects_pods(&found)
         || !is_plain
         || !rewrite.is_empty()
         || !matches!(protocol.as_str(), "" | "http" | "https")

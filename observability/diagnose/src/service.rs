@@ -24,15 +24,14 @@ pub async fn explain(inquiry: &mut Inquiry<'_>, service: &Value) -> Finding {
     if service["spec"]["type"] == "ExternalName" {
         return external(inquiry, &me, text(service, "/spec/externalName")).await;
     }
-    if selector.as_object().is_none_or(serde_json::Map::is_empty) {
+    if !selects_pods(service) {
         return without_selector(inquiry, &me, service).await;
     }
     let Some(mut pods) = inquiry.pods(&me, &Labels::from_map(selector.as_object())).await else {
         return Finding::broken(Cause::Unknown, "Its pods cannot be read.", "Ask somebody who may list pods.");
     };
     pods.retain(|pod| !is_terminating(pod));
-    let is_served = |pod: &&Value| pod::is_ready(pod) || service["spec"]["publishNotReadyAddresses"] == true;
-    let ready: Vec<&Value> = pods.iter().filter(is_served).collect();
+    let ready: Vec<&Value> = pods.iter().filter(|pod| is_ready_endpoint(service, pod)).collect();
     inquiry.note(&me, format!("selects {}: {} pods, {} ready", pairs(selector), pods.len(), ready.len()));
     let Some(first) = ready.first() else {
         return match pod::worst(&pods) {
@@ -72,6 +71,27 @@ pub async fn explain(inquiry: &mut Inquiry<'_>, service: &Value) -> Finding {
         Finding::doubt(sentence, "Connect to the targetPort, or give the Service a cluster IP.")
     });
     restricted.or(headless).unwrap_or_else(|| Finding::fine("It leads to pods that are ready."))
+}
+
+/// Kubernetes ignores the selector of an ExternalName Service.
+pub fn selects_pods(service: &Value) -> bool {
+    let has_selector = service["spec"]["selector"].as_object().is_some_and(|selector| !selector.is_empty());
+    has_selector && service["spec"]["type"] != "ExternalName"
+}
+
+fn is_ready_endpoint(service: &Value, pod: &Value) -> bool {
+    !is_terminating(pod) && (pod::is_ready(pod) || service["spec"]["publishNotReadyAddresses"] == true)
+}
+
+/// True only if such a pod was seen. A diagnosis without a problem proves none: it may have read nothing.
+pub async fn has_ready_pod(inquiry: &mut Inquiry<'_>, me: &ObjectRef) -> bool {
+    let Found::Object(service) = inquiry.find(&me.path()).await else { return false };
+    if !selects_pods(&service) {
+        return false;
+    }
+    let selector = Labels::from_map(service["spec"]["selector"].as_object());
+    let pods = inquiry.pods(me, &selector).await.unwrap_or_default();
+    pods.iter().any(|pod| is_ready_endpoint(&service, pod))
 }
 
 /// The port of `service` that a backend names by its number or name. A number can be listed for UDP too.

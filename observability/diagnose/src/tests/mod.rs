@@ -202,6 +202,11 @@ fn ready_pod_that_the_proxies_do_not_report_yet_is_waited_for() {
     let lagging = served_ingress(json!({"selector": {"a": "b"}, "ports": ports}), annotations.clone()).finding;
     between_objects::check(&lagging, finding::Verdict::Waiting, &["has a ready pod", "EndpointSlices"]);
 
+    // The diagnosis of this Service finds no problem, but has seen no pod either.
+    let alias = json!({"type": "ExternalName", "externalName": "example.org", "selector": {"a": "b"}, "ports": ports});
+    let external = served_ingress(alias, annotations.clone()).finding;
+    between_objects::check(&external, finding::Verdict::Broken, &["has no ready pod"]);
+
     // Only the proxies tell whether an endpoint of a Service without a selector is ready.
     let without_selector = served_ingress(json!({"ports": ports}), annotations).finding;
     between_objects::check(&without_selector, finding::Verdict::Broken, &["has no ready pod"]);
