@@ -147,7 +147,7 @@ SUITES = [
         "integration", "upstream's [integration tests](../internals/integration.md); those that cannot apply or prove nothing count as skipped", 30,
         make("integration"), integration_tests,
     ),
-    Suite("differential", "versions of etcd, each compared in a million operations", 30, f"{DIFFERENTIAL} && {EXPECT_SKIPS}", rust_tests),
+    Suite("differential", "versions of etcd, each compared in a million operations", 60, f"{DIFFERENTIAL} && {EXPECT_SKIPS}", rust_tests),
     Suite("differential-api", "requests [compared with kube-apiserver](../internals/differential-api.md)", 15, make("differential-api"), requests),
     Suite(
         "differential-controllers", "scenarios [compared with kube-controller-manager](../internals/differential-controllers.md)", 30,
