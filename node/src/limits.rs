@@ -35,8 +35,11 @@ pub(crate) const STATUS_DENIED_RETRY: Duration = Duration::from_secs(10);
 pub(crate) const STATUS_DENIED_KEPT: Duration = Duration::from_secs(3600);
 /// Concurrent status patches: enough to hide latency, few enough not to flood a server after an outage.
 pub const STATUS_IN_FLIGHT: usize = 8;
-/// Sandboxes and containers being created at once. runc is CPU-bound; more in parallel only delays all.
+/// Containers and host-network sandboxes being created at once. runc is CPU-bound; more in parallel only delays all.
 pub const STARTS_IN_FLIGHT: usize = 8;
+/// Sandboxes on the pod network being created at once. They have their own limit, because a CNI plugin may hang until
+/// its daemon's containers have started.
+pub(crate) const CNI_STARTS_IN_FLIGHT: usize = 8;
 /// Largest gRPC response accepted from the container runtime. A full list of 500 pods is below 2 MiB.
 pub const RUNTIME_MESSAGE: usize = 16 << 20;
 /// Deadline of an ordinary runtime call.

@@ -111,6 +111,8 @@ pub struct Context {
     pub(crate) cgroups: Cgroups,
     pub(crate) host_dns: names::HostDns,
     pub starts: Semaphore,
+    /// Replaces `starts` for sandboxes on the pod network.
+    pub(crate) cni_starts: Semaphore,
     /// Storage drivers.
     pub drivers: Arc<Drivers>,
     pub devices: Arc<Devices>,
@@ -185,6 +187,7 @@ impl Context {
             tokens: Tokens::new(client.clone()),
             statuses,
             starts: Semaphore::new(crate::limits::STARTS_IN_FLIGHT),
+            cni_starts: Semaphore::new(crate::limits::CNI_STARTS_IN_FLIGHT),
             drivers: node.drivers,
             devices: node.devices,
             guard: node.guard,

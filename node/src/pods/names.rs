@@ -202,7 +202,7 @@ fn source(pod: &Pod, settings: &DnsSettings) -> Source {
     }
 }
 
-fn has_host_network(pod: &Pod) -> bool {
+pub(super) fn has_host_network(pod: &Pod) -> bool {
     pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true)
 }
 

@@ -12,7 +12,7 @@ use pintle_client::Key;
 use pintle_client::object::reference;
 use pintle_proto::cri_v1 as api;
 use pintle_proto::device_plugins::ContainerAllocateResponse;
-use tokio::sync::{AcquireError, OwnedMutexGuard, SemaphorePermit};
+use tokio::sync::{AcquireError, OwnedMutexGuard, Semaphore, SemaphorePermit};
 
 use super::admission::{self, Allocation, Host};
 use super::config::{self, Parts};
@@ -24,7 +24,7 @@ use super::probes::Target;
 use super::references::{Loaded, Part};
 use super::sandbox_metadata::Metadata;
 use super::security::Given;
-use super::{Context, hooks, log_files, userns};
+use super::{Context, hooks, log_files, names, userns};
 use crate::cgroups::Cgroup;
 use crate::devices::allocator::DeviceRequest;
 use crate::pod_spec::downward::DownwardContext;
@@ -145,7 +145,7 @@ async fn run_sandbox(
             format!("{} labels or annotations are too large to pass to the runtime, such as {first}", omitted.len());
         context.recorder.warning(reference(pod), "SandboxMetadataOmitted", text);
     }
-    let _turn = context.starts.acquire().await;
+    let _turn = sandbox_queue(context, pod).acquire().await;
     // A sandbox writes to no volume, and its CNI plugin may wait for a server.
     drop(context.fencing.permit(pod)?);
     is_creating.store(true, Ordering::Relaxed);
@@ -163,6 +163,11 @@ async fn run_sandbox(
         None => start.await,
     };
     started.map(drop).map_err(|error| Chain(&error).to_string())
+}
+
+/// The semaphore that limits the creation of this pod's sandbox.
+pub(super) fn sandbox_queue<'a>(context: &'a Context, pod: &Pod) -> &'a Semaphore {
+    if names::has_host_network(pod) { &context.starts } else { &context.cni_starts }
 }
 
 /// Creates the pod's directory, and then its cgroup.

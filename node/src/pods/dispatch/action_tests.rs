@@ -103,6 +103,50 @@ async fn deletion_does_not_cancel_the_creation_of_a_sandbox() {
     assert!(agent.world.running("a").await.is_empty());
 }
 
+/// Adds more pods than can start at once, all of which wait an hour for the CNI plugin.
+async fn hang_cni_plugin(agent: &Recording) {
+    agent.world.runtime.faults.lock().sandbox_delay = Some(HOUR);
+    for index in 0..2 * limits::CNI_STARTS_IN_FLIGHT {
+        let mut waiting = pod("x");
+        waiting.metadata.name = Some(format!("waiting-{index}"));
+        waiting.metadata.uid = waiting.metadata.name.clone();
+        agent.world.pods.apply(waiting);
+    }
+    clock::sleep(MOMENT).await;
+    assert_eq!(agent.context.cni_starts.available_permits(), 0);
+
+    // Only calls that have begun stay delayed.
+    agent.world.runtime.faults.lock().sandbox_delay = None;
+}
+
+#[tokio::test(start_paused = true)]
+async fn hung_cni_plugin_does_not_delay_a_pod_on_the_host_network() {
+    let agent = Recording::start();
+    agent.world.pods.replace(Vec::new());
+    hang_cni_plugin(&agent).await;
+
+    let mut daemon = pod("x");
+    daemon.spec.as_mut().expect("spec").host_network = Some(true);
+    agent.world.pods.apply(daemon);
+    clock::sleep(MOMENT).await;
+    assert_eq!(agent.world.running("a").await.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn hung_cni_plugin_does_not_delay_the_restart_of_a_container() {
+    let agent = Recording::start();
+    agent.world.pods.replace(vec![pod("x")]);
+    clock::sleep(MOMENT).await;
+    let before = agent.world.running("a").await;
+    hang_cni_plugin(&agent).await;
+
+    agent.world.pods.apply(pod("y"));
+    clock::sleep(MOMENT).await;
+    let after = agent.world.running("a").await;
+    assert_eq!(after.len(), 2);
+    assert_ne!(after, before);
+}
+
 #[tokio::test(start_paused = true)]
 async fn hook_goes_to_the_node_only_for_a_pod_on_the_host_network() {
     let agent = Recording::start();

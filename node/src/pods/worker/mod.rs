@@ -366,7 +366,7 @@ impl Worker {
 
     /// As on a kubelet, a pod has its cgroup while it waits for volumes. A node that is busy with starts skips this.
     async fn create_cgroup_early(&self, pod: &Pod) {
-        let Ok(_turn) = self.context.starts.try_acquire() else { return };
+        let Ok(_turn) = start::sandbox_queue(&self.context, pod).try_acquire() else { return };
         if self.context.cgroups.pod_cgroup(&self.id.uid).await.is_none()
             && let Err(error) = start::create_cgroup(&self.context, pod, &self.dirs).await
         {
