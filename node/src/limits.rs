@@ -42,10 +42,13 @@ pub const STARTS_IN_FLIGHT: usize = 8;
 pub(crate) const CNI_STARTS_IN_FLIGHT: usize = 8;
 /// Largest gRPC response accepted from the container runtime. A full list of 500 pods is below 2 MiB.
 pub const RUNTIME_MESSAGE: usize = 16 << 20;
-/// Deadline of an ordinary runtime call.
+/// Deadline of a runtime call that should return at once, such as a list or a status.
 pub const RUNTIME_CALL: Duration = Duration::from_secs(30);
-/// Deadline of sandbox creation and removal, which run CNI plugins.
+/// Deadline of a runtime call that changes a container, or removes a sandbox or an image. A container's grace period
+/// is added. The default of the kubelet's `--runtime-request-timeout`.
 pub const RUNTIME_SANDBOX_CALL: Duration = Duration::from_secs(120);
+/// Deadline of sandbox creation, which runs CNI plugins and may boot a virtual machine. The kubelet's default.
+pub(crate) const RUNTIME_SANDBOX_CREATION: Duration = Duration::from_secs(240);
 /// Minimum time between a container's stop signal and SIGKILL, even if hooks have used up the grace period. Upstream's
 /// value; it lets the process close its files.
 pub const STOP_GRACE_MIN: Duration = Duration::from_secs(2);

@@ -201,7 +201,7 @@ impl Runtime for CriRuntime {
         self.sandbox_image.ensure(self).await;
         let request = api::RunPodSandboxRequest { config: Some(config), runtime_handler: handler.to_owned() };
         let mut client = self.runtime.clone();
-        let limit = limits::RUNTIME_SANDBOX_CALL;
+        let limit = limits::RUNTIME_SANDBOX_CREATION;
         let mut response = call("RunPodSandbox", limit, client.run_pod_sandbox(request.clone())).await;
         if let Err(error) = &response
             && self.sandbox_image.recover(self, error).await
@@ -267,14 +267,14 @@ impl Runtime for CriRuntime {
     async fn stop_container(&self, id: &str, grace: Duration) -> Result<(), RuntimeError> {
         let request = api::StopContainerRequest { container_id: id.to_owned(), timeout: whole_seconds(grace) };
         let mut client = self.runtime.clone();
-        let limit = grace.saturating_add(limits::RUNTIME_CALL);
+        let limit = grace.saturating_add(limits::RUNTIME_SANDBOX_CALL);
         gone_is_fine(call("StopContainer", limit, client.stop_container(request)).await.map(|_| ()))
     }
 
     async fn remove_container(&self, id: &str) -> Result<(), RuntimeError> {
         let request = api::RemoveContainerRequest { container_id: id.to_owned() };
         let mut client = self.runtime.clone();
-        let response = call("RemoveContainer", limits::RUNTIME_CALL, client.remove_container(request)).await;
+        let response = call("RemoveContainer", limits::RUNTIME_SANDBOX_CALL, client.remove_container(request)).await;
         gone_is_fine(response.map(|_| ()))
     }
 
@@ -308,7 +308,7 @@ impl Runtime for CriRuntime {
         };
         let mut client = self.runtime.clone();
         let response = client.update_container_resources(request);
-        call("UpdateContainerResources", limits::RUNTIME_CALL, response).await.map(|_| ())
+        call("UpdateContainerResources", limits::RUNTIME_SANDBOX_CALL, response).await.map(|_| ())
     }
 
     async fn reopen_log(&self, id: &str) -> Result<(), RuntimeError> {
@@ -411,6 +411,26 @@ mod tests {
         let timeouts = [0, 2999, 3000, 3001].map(Duration::from_millis);
         assert_eq!(timeouts.map(whole_seconds), [0, 3, 3, 4]);
         assert_eq!(whole_seconds(Duration::MAX), i64::MAX);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_changes_get_as_much_time_as_with_a_kubelet() {
+        fn seconds<T: std::fmt::Debug>(result: Result<T, RuntimeError>) -> u64 {
+            match result {
+                Err(RuntimeError::Deadline { limit, .. }) => limit.as_secs(),
+                other => panic!("not a timeout: {other:?}"),
+            }
+        }
+
+        let directory = tempfile::tempdir().expect("directory");
+        let socket = directory.path().join("cri.sock");
+        let _never_accepts = tokio::net::UnixListener::bind(&socket).expect("bind");
+        let runtime = CriRuntime::new(&socket);
+
+        assert_eq!(seconds(runtime.run_sandbox(api::PodSandboxConfig::default(), "").await), 240);
+        assert_eq!(seconds(runtime.stop_container("a", Duration::from_secs(30)).await), 150);
+        assert_eq!(seconds(runtime.remove_container("a").await), 120);
+        assert_eq!(seconds(runtime.resize_container("a", api::LinuxContainerResources::default()).await), 120);
     }
 
     #[test]
