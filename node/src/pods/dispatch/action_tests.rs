@@ -103,17 +103,17 @@ async fn deletion_does_not_cancel_the_creation_of_a_sandbox() {
     assert!(agent.world.running("a").await.is_empty());
 }
 
-/// Adds more pods than can start at once, all of which wait an hour for the CNI plugin.
+/// Adds as many pods as can start at once, all of which wait an hour for the CNI plugin.
 async fn hang_cni_plugin(agent: &Recording) {
     agent.world.runtime.faults.lock().sandbox_delay = Some(HOUR);
-    for index in 0..2 * limits::CNI_STARTS_IN_FLIGHT {
+    for index in 0..limits::CNI_STARTS_IN_FLIGHT {
         let mut waiting = pod("x");
         waiting.metadata.name = Some(format!("waiting-{index}"));
         waiting.metadata.uid = waiting.metadata.name.clone();
         agent.world.pods.apply(waiting);
     }
     clock::sleep(MOMENT).await;
-    assert_eq!(agent.context.cni_starts.available_permits(), 0);
+    assert_eq!(start::sandbox_queue(&agent.context, &pod("x")).available_permits(), 0);
 
     // Only calls that have begun stay delayed.
     agent.world.runtime.faults.lock().sandbox_delay = None;
