@@ -137,7 +137,7 @@ SUITES = [
         "upgrade", "servers that apt upgrades from the last release while clients write", 3,
         'make setup-upgrade && scripts/upgrade "$OLD_PINTLE" "$PACKAGE_FILE"', upgraded_servers,
     ),
-    Suite("machines", "steps on virtual machines with Debian 13", 45, 'make setup-machines setup-outside && tests/machines/run "$PACKAGE_FILE"', steps),
+    Suite("machines", "steps on virtual machines with Debian 13", 60, 'make setup-machines setup-outside && tests/machines/run "$PACKAGE_FILE"', steps),
     Suite(
         "conformance", "Kubernetes' [conformance tests](conformance.md), after an upgrade from the last release", 30,
         make('conformance PREVIOUS="$OLD_PINTLE"'), upstream_tests,
