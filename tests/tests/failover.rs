@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::Pod;
 use pintle_base::clock;
 use pintle_base::task::Group;
 use pintle_base::testing::skip;
-use pintle_client::SharedReflector;
-use pintle_client::reflector::Selection;
+use pintle_client::reflector::{Reflected, Selection};
+use pintle_client::{ObjectEvent, SharedReflector};
 use pintle_tests::{Background, Cluster, can_run_containers, root};
 use serde_json::Value;
 
@@ -34,7 +35,8 @@ fn a_rollout_under_load_survives_its_leader() {
     cluster.kubectl(&["apply", "-f", manifest.to_str().expect("path")]).ok();
     cluster.kubectl(&["rollout", "status", "deployment/web", "--timeout=240s"]).ok();
     let _entered = runtime.enter();
-    let most = most_pods(&cluster, &group);
+    let peak_replicas = track_peak_replicas(&cluster, &group);
+    let created_pods = count_created_pods(&cluster, &group);
     let log = cluster.write(CLIENTS, WRITES_PER_SECOND, &group);
     cluster.until("clients write", 60, || (log.writes().len() > 50).then_some(()));
 
@@ -60,10 +62,13 @@ fn a_rollout_under_load_survives_its_leader() {
     watchers.into_iter().for_each(followed);
     assert_eq!(new_pods(&cluster, "availableReplicas"), PODS);
     cluster.until("clients write again", 60, || (log.writes().len() > at + 50).then_some(()));
+    cluster
+        .until("the watch shows the new pods", 60, || (created_pods.load(Ordering::Relaxed) >= 2 * PODS).then_some(()));
     runtime.block_on(group.stop(Duration::from_secs(60))).expect("the load ends");
     let after = [cluster.log("w1"), cluster.log("w2")].map(|log| log.matches("\"listing\"").count());
     assert_eq!(listed, after, "agents resumed their watches without listing");
-    assert!(most.load(Ordering::Relaxed) <= PODS + SURGE, "{} pods at a time", most.load(Ordering::Relaxed));
+    assert_eq!(peak_replicas.load(Ordering::Relaxed), PODS + SURGE, "peak of the ReplicaSets' replicas");
+    assert_eq!(created_pods.load(Ordering::Relaxed), 2 * PODS, "each template's pods are created once");
 
     cluster.pintle(&["cluster", "start", &leader]).ok();
     cluster.until("four pods, none doubled", 120, || {
@@ -74,20 +79,42 @@ fn a_rollout_under_load_survives_its_leader() {
     assert_eq!(lost.expect("list"), Vec::<String>::new(), "acknowledged writes");
 }
 
-/// Tracks the peak number of the example's pods, not counting terminating ones.
-fn most_pods(cluster: &Cluster, group: &Group) -> Arc<AtomicUsize> {
+/// Tracks the peak sum of `spec.replicas` of the example's ReplicaSets, which is what `maxSurge` limits. As upstream,
+/// there may briefly be more pods: the new set can create one before the old set has deleted one.
+fn track_peak_replicas(cluster: &Cluster, group: &Group) -> Arc<AtomicUsize> {
+    let sets: SharedReflector<ReplicaSet> = watch_example(cluster, group);
+    let cache = sets.clone();
+    let peak = Arc::new(AtomicUsize::new(0));
+    let shared_peak = Arc::clone(&peak);
+    sets.on_event(move |_| {
+        let replicas: i32 = cache.list().iter().filter_map(|set| set.spec.as_ref()?.replicas).sum();
+        shared_peak.fetch_max(usize::try_from(replicas).expect("not negative"), Ordering::Relaxed);
+    });
+    peak
+}
+
+/// Counts the example's pods that exist now or are created later.
+fn count_created_pods(cluster: &Cluster, group: &Group) -> Arc<AtomicUsize> {
+    let pods: SharedReflector<Pod> = watch_example(cluster, group);
+    let count = Arc::new(AtomicUsize::new(0));
+    let shared_count = Arc::clone(&count);
+    pods.on_event(move |event| {
+        if matches!(event, ObjectEvent::Added(_)) {
+            shared_count.fetch_add(1, Ordering::Relaxed);
+        }
+    });
+    count
+}
+
+/// Watches the example's objects of one kind, and waits until they are listed.
+fn watch_example<K: Reflected>(cluster: &Cluster, group: &Group) -> SharedReflector<K> {
     let handle = tokio::runtime::Handle::current();
     let client = handle.block_on(cluster.client(group));
     let selection = Selection { labels: Some("app=web".to_owned()), ..Selection::all() };
-    let pods: SharedReflector<Pod> = SharedReflector::start(client, selection, group);
-    let (most, seen) = (Arc::new(AtomicUsize::new(0)), pods.clone());
-    let highest = Arc::clone(&most);
-    pods.on_event(move |_| {
-        let alive = seen.list().iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()).count();
-        highest.fetch_max(alive, Ordering::Relaxed);
-    });
-    handle.block_on(async { clock::timeout(Duration::from_secs(60), pods.ready()).await }).expect("pods are listed");
-    most
+    let objects = SharedReflector::start(client, selection, group);
+    let listed = handle.block_on(async { clock::timeout(Duration::from_secs(60), objects.ready()).await });
+    listed.expect("objects are listed");
+    objects
 }
 
 /// A count in the status of the new template's ReplicaSet.
