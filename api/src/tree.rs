@@ -32,7 +32,7 @@ pub fn find<'a>(value: &'a Value, pointer: &str) -> Option<&'a Value> {
         };
         rest = end.map(|end| &path[end + 1..]);
     }
-    Some(found).filter(|_| pointer.starts_with('/'))
+    pointer.starts_with('/').then_some(found)
 }
 
 /// Up to this many members, a linear search is faster than hashing the name. Most names differ in length.

@@ -206,7 +206,7 @@ mod tests {
 
     #[tokio::test]
     async fn connections_after_the_end_of_a_certificate_find_another() {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = pintle_wire::tls::crypto_provider().install_default();
         let directory = tempfile::tempdir().expect("tempdir");
         let authority = Authority::load_or_create(directory.path(), "test").expect("create");
         let names = vec!["127.0.0.1".to_owned()];

@@ -366,7 +366,8 @@ fn query(args: &LogsArgs, usual_namespace: &str, pods: Option<String>) -> Result
             .is_some_and(|(kind, _)| names.iter().any(|name| kind == name || kind.strip_suffix('s') == Some(name)))
     };
     let is_node = is(&["node", "no"]);
-    let usual = Some(usual_namespace).filter(|_| !(args.all_namespaces || args.audit || is_node));
+    let is_namespaced = !(args.all_namespaces || args.audit || is_node);
+    let usual = is_namespaced.then_some(usual_namespace);
     matchers.extend(args.namespace.as_deref().or(usual).map(|namespace| ("namespace", "=", namespace.to_owned())));
     if let Some((kind, name)) = object.clone() {
         match KINDS.iter().find(|(names, _)| is(names)) {

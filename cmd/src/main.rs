@@ -336,7 +336,7 @@ fn run(cli: Cli) -> Result<()> {
 fn prepare(filter: &str, format: telemetry::Format, outputs: &[telemetry::Output]) -> Result<()> {
     telemetry::init(filter, format, outputs)?;
     restart::reap_inherited_children();
-    if rustls::crypto::ring::default_provider().install_default().is_err() {
+    if pintle_wire::tls::crypto_provider().install_default().is_err() {
         tracing::debug!("the TLS provider was already chosen");
     }
     Ok(())

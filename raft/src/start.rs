@@ -170,6 +170,7 @@ async fn tear_down(node: &Node, threads: &Threads) {
     }
 }
 
+#[expect(clippy::result_large_err, reason = "runs once for each start of a member")]
 async fn assemble(
     options: Options,
     founding: Founding,

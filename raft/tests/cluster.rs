@@ -350,9 +350,9 @@ async fn wiped_member_rejoins_two_member_cluster() {
 async fn nothing_is_acknowledged_without_quorum() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
-    for member in 0..3 {
-        if member != leader {
-            cluster.members[member].kill().await;
+    for (index, member) in cluster.members.iter_mut().enumerate() {
+        if index != leader {
+            member.kill().await;
         }
     }
     let handle = cluster.members[leader].handle().clone();

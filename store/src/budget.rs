@@ -66,7 +66,7 @@ impl SoftBudget {
     /// Returns `None` if the budget is used up.
     pub fn charge(&self, bytes: usize) -> Option<Charge> {
         let add = |used: usize| (used < self.limit).then_some(used + bytes);
-        self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
+        self.used.try_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
         Some(Charge { used: Arc::clone(&self.used), bytes })
     }
 

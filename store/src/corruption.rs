@@ -94,8 +94,9 @@ fn hash_changes(hash: u32, changes: &[Change]) -> u32 {
         };
         let mut head = [0; 40];
         let lengths = (key.len() as u64) << 32 | value.len() as u64;
-        for (slot, number) in head.chunks_exact_mut(8).zip(numbers.into_iter().chain([lengths.cast_signed()])) {
-            slot.copy_from_slice(&number.to_le_bytes());
+        let (slots, _) = head.as_chunks_mut::<8>();
+        for (slot, number) in slots.iter_mut().zip(numbers.into_iter().chain([lengths.cast_signed()])) {
+            *slot = number.to_le_bytes();
         }
         let hash = crc32c::crc32c_append(hash, &head);
         crc32c::crc32c_append(crc32c::crc32c_append(hash, key), value)

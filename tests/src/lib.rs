@@ -383,7 +383,7 @@ impl Cluster {
     /// Returns a handle to this cluster for `pintle-jepsen`.
     pub fn jepsen_handle(&self) -> pintle_harness::cluster::Cluster {
         // Fails harmlessly if another test of this process has already installed it.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = pintle_wire::tls::crypto_provider().install_default();
         pintle_harness::cluster::Cluster {
             pintle: pintle(),
             name: self.name.clone(),

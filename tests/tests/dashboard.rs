@@ -28,7 +28,7 @@ fn people_find_their_way_through_the_page() {
         return skip(reason);
     }
     if !has("chromium") || !has("node") || !page.join("node_modules/playwright-core").exists() {
-        skip("needs Chromium and Node.js 20.19 or newer; `make setup` installs them where it can");
+        skip("needs Chromium and Node.js 26 or newer; `make setup` installs them where it can");
         return;
     }
     let cluster = Cluster::named("page");

@@ -308,7 +308,9 @@ fn canonical_base64(text: String) -> Result<Value, ConformError> {
         Ok(_) => Ok(Value::String(text)),
         Err(error) => {
             let at = match error {
-                base64::DecodeError::InvalidByte(at, _) | base64::DecodeError::InvalidLastSymbol(at, _) => at,
+                base64::DecodeError::InvalidByte(at, _) | base64::DecodeError::InvalidLastSymbol { offset: at, .. } => {
+                    at
+                }
                 _ => text.len(),
             };
             Err(ConformError::Value(format!("illegal base64 data at input byte {at}")))

@@ -168,7 +168,7 @@ fn scopes(errors: &mut Errors, spec: &Value, mut scopes: Vec<&str>, list: &Path,
             errors.push(FieldError::invalid(list, *scope, "unsupported scope applied to resource"));
         }
     }
-    for pair in FLAG_SCOPES.chunks_exact(2).filter(|pair| pair.iter().all(|scope| scopes.contains(scope))) {
+    for pair in FLAG_SCOPES.as_chunks::<2>().0.iter().filter(|pair| pair.iter().all(|scope| scopes.contains(scope))) {
         errors.push(FieldError::invalid(list, pair.to_vec(), "conflicting scopes"));
     }
 }

@@ -102,7 +102,7 @@ impl Pki {
 
     fn client(&self) -> rustls::ClientConfig {
         let (chain, key) = self.leaf("s1");
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(pintle_wire::tls::crypto_provider());
         rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("versions")
@@ -112,7 +112,7 @@ impl Pki {
     }
 
     fn server(&self, name: &str) -> rustls::ServerConfig {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(pintle_wire::tls::crypto_provider());
         let clients = rustls::server::WebPkiClientVerifier::builder_with_provider(self.roots(), Arc::clone(&provider));
         let (chain, key) = self.leaf(name);
         rustls::ServerConfig::builder_with_provider(provider)

@@ -136,7 +136,7 @@ fn free_address() -> SocketAddr {
 }
 
 fn tls() -> Tls {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(pintle_wire::tls::crypto_provider());
     let name = vec!["127.0.0.1".to_owned()];
     let made = rcgen::generate_simple_self_signed(name).expect("certificate");
     let (cert, key) = (made.cert.der().clone(), made.signing_key.serialize_der());

@@ -36,10 +36,8 @@ impl Events {
                 return Some(serde_json::from_slice(&line).expect("an event"));
             }
             let next = harness().runtime.block_on(async { tokio::time::timeout(DEADLINE, self.stream.next()).await });
-            match next.expect("an event in time") {
-                Some(chunk) => self.rest.extend_from_slice(&chunk.expect("a chunk")),
-                None => return None,
-            }
+            let chunk = next.expect("an event in time")?;
+            self.rest.extend_from_slice(&chunk.expect("a chunk"));
         }
     }
 

@@ -64,7 +64,7 @@ impl Webhook {
         F: Future<Output = Answer> + Send + 'static,
     {
         let key = PrivateKeyDer::try_from(key.serialize_der()).expect("key");
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(pintle_wire::tls::crypto_provider());
         let config = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("versions")

@@ -36,7 +36,7 @@ impl Authority {
         let certificate = params.signed_by(&key, &self.issuer).expect("certificate");
         let chain = vec![certificate.der().clone(), CertificateDer::from(self.issuer.der().to_vec())];
         let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der()));
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(pintle_wire::tls::crypto_provider());
         let builder = rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let mut config = builder.expect("versions").with_no_client_auth().with_single_cert(chain, key).expect("config");
         config.alpn_protocols = vec![tls::ALPN_H2.to_vec()];

@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 use pintle_wire::tls::{Presented, client_builder, verify_server_with};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::crypto::{CryptoProvider, ring as provider};
+use rustls::crypto::CryptoProvider;
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -101,7 +101,7 @@ fn builder() -> Result<rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier
 }
 
 fn crypto() -> Arc<CryptoProvider> {
-    Arc::new(provider::default_provider())
+    Arc::new(pintle_wire::tls::crypto_provider())
 }
 
 fn finished(mut config: ClientConfig) -> Arc<ClientConfig> {

@@ -121,6 +121,7 @@ pub(crate) struct Holder {
     failures: AtomicUsize,
 }
 
+#[expect(clippy::result_large_err, reason = "each call reads a file")]
 impl Holder {
     /// The payload of a segment or key record.
     pub async fn read(&self, name: &FileName, secret: &Secret) -> Result<Bytes, Damage> {

@@ -6,7 +6,6 @@
 use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, Result, ensure};
-use rustls::crypto::ring;
 use rustls::{ConfigBuilder, ServerConfig, SupportedCipherSuite, WantsVerifier};
 
 static SUITES: OnceLock<Vec<SupportedCipherSuite>> = OnceLock::new();
@@ -19,7 +18,7 @@ pub fn restrict(suites: &[SupportedCipherSuite]) -> Result<()> {
 
 /// Starts a listener's configuration, with the versions that have a suite.
 pub fn builder() -> Result<ConfigBuilder<ServerConfig, WantsVerifier>> {
-    let mut provider = ring::default_provider();
+    let mut provider = pintle_wire::tls::crypto_provider();
     if let Some(suites) = SUITES.get() {
         provider.cipher_suites.clone_from(suites);
     }

@@ -153,7 +153,7 @@ mod tests {
 
     #[tokio::test]
     async fn server_is_recognized_across_a_ca_rotation_in_both_directions() {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = pintle_wire::tls::crypto_provider().install_default();
         let directory = tempfile::tempdir().expect("tempdir");
         let before = Authority::load_or_create(&directory.path().join("own"), "a").expect("keys");
         let foreign = Authority::load_or_create(&directory.path().join("foreign"), "a").expect("keys");

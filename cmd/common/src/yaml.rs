@@ -32,7 +32,10 @@ pub fn settings<T: DeserializeOwned>(text: &str) -> Result<T> {
             None => anyhow!("a setting has {found}"),
         });
     }
-    serde_saphyr::from_str(text).map_err(|error| explained(text, &error))
+
+    // Releases accept `port: "1"`, which templates often write.
+    let options = serde_saphyr::options! { coerce_quoted_scalars: true, reject_tagged_field_names: false };
+    serde_saphyr::from_str_with_options(text, options).map_err(|error| explained(text, &error))
 }
 
 /// Parses `text` as an untyped document.
@@ -234,6 +237,14 @@ mod tests {
         #[default]
         One,
         Other,
+    }
+
+    #[test]
+    fn numbers_and_booleans_may_be_quoted() {
+        let parsed: Settings = settings("port: \"6443\"\non: 'true'\n").expect("valid settings");
+
+        assert_eq!(parsed.port, 6443);
+        assert!(parsed.on);
     }
 
     #[test]

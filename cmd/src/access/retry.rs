@@ -125,7 +125,7 @@ mod tests {
     /// A TLS server that sends one of `responses` on each connection, and drops it without a TLS close_notify.
     /// Also returns the number of requests that it has received.
     async fn server(responses: &'static [&'static str]) -> (Access, Arc<AtomicUsize>) {
-        let _ = rustls::crypto::ring::default_provider().install_default(); // another test may have been first
+        let _ = pintle_wire::tls::crypto_provider().install_default(); // another test may have been first
         let directory = tempfile::tempdir().expect("tempdir");
         let authority = Authority::load_or_create(&directory.path().join("pki"), "test").expect("authority");
         let subject = Subject { common_name: "test", organizations: &[], names: &["127.0.0.1".to_owned()] };

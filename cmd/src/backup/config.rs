@@ -139,7 +139,8 @@ impl S3Config {
             (None, Some(endpoint)) if endpoint.starts_with("http://") => rustls::RootCertStore::empty(),
             (None, _) => pki::system_roots("the S3 CA file")?,
         };
-        let tls = Arc::new(rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth());
+        let tls =
+            Arc::new(pintle_wire::tls::client_config_builder().with_root_certificates(roots).with_no_client_auth());
         let region = self.region.as_deref().unwrap_or(DEFAULT_REGION);
         Ok(Bucket::new(&self.url, self.endpoint.as_deref(), region, credentials, tls)?)
     }

@@ -51,5 +51,9 @@ impl StoreCa {
 }
 
 fn verifier(pem: &str) -> Result<Arc<dyn ClientCertVerifier>> {
-    WebPkiClientVerifier::builder(Arc::new(pki::roots(pem)?)).build().context("build the client certificate verifier")
+    let roots = Arc::new(pki::roots(pem)?);
+    let provider = Arc::new(pintle_wire::tls::crypto_provider());
+    WebPkiClientVerifier::builder_with_provider(roots, provider)
+        .build()
+        .context("build the client certificate verifier")
 }

@@ -12,7 +12,7 @@ async fn panic_is_confined_to_one_site() {
         assert!(!request.contains("/bad/"), "planted");
         fake_api::not_found("tls")
     });
-    let tls = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let tls = rustls::ClientConfig::builder_with_provider(Arc::new(pintle_wire::tls::crypto_provider()))
         .with_safe_default_protocol_versions()
         .expect("versions")
         .with_root_certificates(rustls::RootCertStore::empty())

@@ -172,7 +172,7 @@ impl Settled {
         if verdict.type_ != "Failed" {
             put(&mut self.status, verdict);
         }
-        self.end = Some(end).filter(|_| all);
+        self.end = all.then_some(end);
     }
 
     /// Moves the pods without finalizer from the uids to the counters.

@@ -144,7 +144,7 @@ impl Mix {
     pub fn learn(&mut self, request: &Request, revision: i64, response: &Response) {
         match (request, response) {
             (Request::Grant { lease, .. } | Request::Renew { lease }, Response::Lease(left)) => {
-                self.lease = Some(*lease).filter(|_| *left > 0);
+                self.lease = (*left > 0).then_some(*lease);
             }
             (Request::Put { key, .. }, Response::Put) => drop(self.seen.insert(key.clone(), revision)),
             (Request::Get { keys, .. }, Response::Items(items)) => self.saw(keys, items),

@@ -188,7 +188,7 @@ impl Probes {
     /// Changes an empty ReplicaSet, and waits until its controller has observed the new generation.
     async fn probe_controllers(self: Arc<Self>) {
         let path = format!("{}/probe", self.collection("/apis/apps/v1", "replicasets"));
-        for turn in 1_u32.. {
+        for turn in 1..=u32::MAX {
             let patch = json!([{"op": "add", "path": "/spec/minReadySeconds", "value": turn}]);
             let changed = self.until(Probe::Controllers, Method::PATCH, &path, &patch, 0, |_| true).await;
             let generation = changed["metadata"]["generation"].as_i64().unwrap_or(i64::MAX);
@@ -206,7 +206,7 @@ impl Probes {
             let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
             conditions.any(|condition| condition["type"] == "PodScheduled")
         };
-        for turn in 1_u32.. {
+        for turn in 1..=u32::MAX {
             let name = format!("probe-{turn}");
             let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": pending_pod()});
             let path = format!("{pods}/{name}");

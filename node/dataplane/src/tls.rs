@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use pintle_wire::tls::{AnyServer, client_builder};
-use rustls::crypto::ring as provider;
+use rustls::crypto::ring::Ticketer;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
@@ -19,7 +19,7 @@ pub(crate) fn certified(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 ) -> Result<CertifiedKey, String> {
-    CertifiedKey::from_der(chain, key, &provider::default_provider()).map_err(|error| error.to_string())
+    CertifiedKey::from_der(chain, key, &pintle_wire::tls::crypto_provider()).map_err(|error| error.to_string())
 }
 
 /// Generates a self-signed certificate for `hosts`. The common name is only informational.
@@ -57,17 +57,17 @@ impl ResolvesServerCert for Same {
 /// # Errors
 /// A message if TLS cannot be set up.
 pub fn acceptor(certificates: Arc<dyn ResolvesServerCert>, protocols: &[&str]) -> Result<TlsAcceptor, String> {
-    let config = rustls::ServerConfig::builder_with_provider(Arc::new(provider::default_provider()));
+    let config = rustls::ServerConfig::builder_with_provider(Arc::new(pintle_wire::tls::crypto_provider()));
     let config = config.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
     let mut config = config.with_no_client_auth().with_cert_resolver(certificates);
     config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
-    config.ticketer = provider::Ticketer::new().map_err(|error| error.to_string())?;
+    config.ticketer = Ticketer::new().map_err(|error| error.to_string())?;
     Ok(TlsAcceptor::from(Arc::new(config)))
 }
 
 /// Builds a client config that skips certificate verification. Pods are reached by IP address, which their certificates
 /// do not cover.
 pub fn unchecked() -> Result<Arc<rustls::ClientConfig>, rustls::Error> {
-    let verifier = AnyServer::verifier(&provider::default_provider());
+    let verifier = AnyServer::verifier(&pintle_wire::tls::crypto_provider());
     Ok(Arc::new(client_builder(verifier).with_no_client_auth()))
 }

@@ -4,9 +4,9 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use libc::{RTM_DELADDR, RTM_GETADDR, RTM_NEWADDR};
-use netlink_packet_core::Parseable;
+use netlink_packet_core::ParseableParametrized;
 use netlink_packet_route::address::{
-    AddressAttribute, AddressHeader, AddressHeaderFlags, AddressMessage, AddressMessageBuffer, AddressScope, CacheInfo,
+    AddressAttribute, AddressCacheInfo, AddressHeader, AddressHeaderFlags, AddressMessage, AddressScope,
 };
 
 use crate::Family;
@@ -16,6 +16,8 @@ use crate::socket::{self, ADD, REPLACE, Socket};
 
 /// The lifetime of an address that does not expire.
 const FOREVER: u32 = u32::MAX;
+/// The size of `struct ifaddrmsg`.
+const HEADER_LENGTH: usize = 8;
 
 /// The properties of a new address.
 #[derive(Clone, Copy, Debug, Default)]
@@ -109,9 +111,9 @@ pub(crate) fn new(address: IpAddr, options: Options) -> AddressMessage {
         message.header.scope = AddressScope::Host;
     }
     if options.nodad && address.is_ipv6() {
-        message.header.flags = AddressHeaderFlags::Nodad;
+        message.header.flags = AddressHeaderFlags::NoDad;
     }
-    let mut lifetimes = CacheInfo::default();
+    let mut lifetimes = AddressCacheInfo::default();
     (lifetimes.ifa_preferred, lifetimes.ifa_valid) = match options.lifetime {
         Lifetime::Preferred => return message,
         Lifetime::Deprecated => (0, FOREVER),
@@ -146,11 +148,12 @@ pub(crate) fn dump(socket: &Socket, family: Family, index: u32) -> Result<Vec<En
     request.header.index = index;
     let mut entries = Vec::new();
     for payload in socket.dump(RTM_GETADDR, &request)? {
-        let message = AddressMessageBuffer::new_checked(&payload)?;
-        let (header, mut local, mut peer) = (AddressHeader::parse(&message)?, None, None);
-        for attribute in message.attributes() {
+        let header = AddressHeader::parse(&payload)?;
+        let mut local = None;
+        let mut peer = None;
+        for attribute in socket::attributes(&payload, HEADER_LENGTH)? {
             // An attribute that cannot be decoded, such as a label that is not UTF-8, is not needed.
-            match AddressAttribute::parse(&attribute?) {
+            match AddressAttribute::parse_with_param(&attribute, header.family) {
                 Ok(AddressAttribute::Local(address)) => local = Some(address),
                 Ok(AddressAttribute::Address(address)) => peer = Some(address),
                 _ => (),

@@ -5,12 +5,15 @@ use std::net::IpAddr;
 use libc::{RTM_DELLINK, RTM_GETLINK, RTM_NEWLINK};
 use netlink_packet_core::parse_u32;
 use netlink_packet_route::link::{
-    InfoData, InfoKind, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, LinkMessageBuffer,
+    InfoData, InfoKind, InfoVxlan, LinkAttribute, LinkFlags, LinkHeader, LinkInfo, LinkMessage,
 };
 
 use crate::Mac;
 use crate::error::{Error, Failure};
 use crate::socket::{self, ADD, Socket};
+
+/// The size of `struct ifinfomsg`.
+pub(crate) const HEADER_LENGTH: usize = 16;
 
 /// A network interface.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -111,12 +114,11 @@ fn named(name: &str) -> LinkMessage {
 /// would fail the whole message.
 fn read(socket: &Socket, request: &LinkMessage) -> Result<Link, Failure> {
     let payload = socket.get(RTM_GETLINK, request)?;
-    let message = LinkMessageBuffer::new_checked(&payload)?;
-    let has_carrier = LinkFlags::from_bits_retain(message.flags()).contains(LinkFlags::LowerUp);
-    let mut link = Link { name: String::new(), mtu: 0, mac: None, has_carrier, index: message.link_index() };
-    for attribute in message.attributes() {
-        let attribute = attribute?;
-        match attribute.kind() {
+    let header = LinkHeader::parse(&payload)?;
+    let has_carrier = header.flags.contains(LinkFlags::LowerUp);
+    let mut link = Link { name: String::new(), mtu: 0, mac: None, has_carrier, index: header.index };
+    for attribute in socket::attributes(&payload, HEADER_LENGTH)? {
+        match attribute.kind_bare() {
             libc::IFLA_IFNAME => link.name = socket::text(attribute.value()),
             libc::IFLA_MTU => link.mtu = parse_u32(attribute.value())?,
             libc::IFLA_ADDRESS => link.mac = attribute.value().try_into().ok(),

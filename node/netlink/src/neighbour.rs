@@ -7,8 +7,7 @@ use libc::{RTM_DELNEIGH, RTM_GETNEIGH, RTM_NEWNEIGH};
 use netlink_packet_core::Parseable;
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::neighbour::{
-    NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourHeader, NeighbourMessage, NeighbourMessageBuffer,
-    NeighbourState,
+    NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourHeader, NeighbourMessage, NeighbourState,
 };
 
 use crate::error::{Error, Failure};
@@ -133,7 +132,7 @@ fn fdb_entry(mac: Mac) -> NeighbourMessage {
 fn dump(socket: &Socket, request: &NeighbourMessage) -> Result<Vec<(NeighbourHeader, Neighbour)>, Failure> {
     let mut entries = Vec::new();
     for payload in socket.dump(RTM_GETNEIGH, request)? {
-        let message = NeighbourMessage::parse(&NeighbourMessageBuffer::new_checked(&payload)?)?;
+        let message = NeighbourMessage::parse(payload.as_slice())?;
         let (mut address, mut mac) = (None, None);
         for attribute in message.attributes {
             match attribute {

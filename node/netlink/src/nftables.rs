@@ -2,8 +2,7 @@
 
 use std::io;
 
-use netlink_packet_core::NlasIterator;
-use netlink_sys::protocols::NETLINK_NETFILTER;
+use libc::NETLINK_NETFILTER;
 
 use crate::error::{Error, Failure};
 use crate::socket::{self, Socket};
@@ -29,8 +28,8 @@ fn read_generation(socket: &Socket) -> Result<Generation, Failure> {
     let namespace = socket.namespace_cookie()?;
     let payload = socket.get_encoded(GET_GENERATION, &HEADER)?;
 
-    let mut attributes = NlasIterator::new(payload.get(HEADER.len()..).unwrap_or_default()).map_while(Result::ok);
-    let attribute = attributes.find(|found| found.kind() == NFTA_GEN_ID);
+    let mut attributes = socket::attributes(&payload, HEADER.len())?;
+    let attribute = attributes.find(|found| found.kind_bare() == NFTA_GEN_ID);
     let id = attribute.and_then(|found| <[u8; 4]>::try_from(found.value()).ok());
     let id = id.ok_or(io::Error::from(io::ErrorKind::InvalidData))?;
     Ok(Generation { namespace, id: u32::from_be_bytes(id) })

@@ -7,8 +7,7 @@ use ipnet::IpNet;
 use libc::{RTM_DELROUTE, RTM_GETROUTE, RTM_NEWROUTE};
 use netlink_packet_core::Parseable;
 use netlink_packet_route::route::{
-    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteMessageBuffer, RouteMetric, RouteScope,
-    RouteType,
+    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteMetric, RouteScope, RouteType,
 };
 
 use crate::error::{Error, Failure};
@@ -99,7 +98,7 @@ pub async fn replace(destination: IpNet, gateway: IpAddr, protocol: u8) -> Resul
 /// `ip route replace DESTINATION via GATEWAY dev INTERFACE onlink proto PROTOCOL`.
 pub async fn replace_onlink(destination: IpNet, gateway: IpAddr, interface: &str, protocol: u8) -> Result<(), Error> {
     let mut message = via(destination, gateway, protocol);
-    message.header.flags = RouteFlags::Onlink;
+    message.header.flags = RouteFlags::OnLink;
     link::run(
         format!("set the route to {destination} via {gateway} on {interface}"),
         interface,
@@ -141,7 +140,7 @@ pub async fn delete(destination: IpNet, protocol: u8) -> Result<(), Error> {
     let mut message = owned(destination, protocol);
     // Matches every scope. IPv6 routes have none.
     if destination.addr().is_ipv4() {
-        message.header.scope = RouteScope::NoWhere;
+        message.header.scope = RouteScope::Nowhere;
     }
     socket::run(format!("delete the route to {destination}"), move |socket| socket.change(RTM_DELROUTE, 0, &message))
         .await
@@ -186,7 +185,7 @@ fn dump(socket: &Socket, family: Family, protocol: u8) -> Result<Vec<Vec<u8>>, F
     request.header.protocol = protocol.into();
     let mut payloads = Vec::new();
     for payload in socket.dump(RTM_GETROUTE, &request)? {
-        let header = RouteHeader::parse(&RouteMessageBuffer::new_checked(&payload)?)?;
+        let header = RouteHeader::parse(&payload)?;
         let is_wanted = header.address_family == family.in_header()
             && header.table == RouteHeader::RT_TABLE_MAIN
             && u8::from(header.protocol) == protocol;
@@ -212,7 +211,7 @@ struct Entry {
 
 impl Entry {
     fn parse(payload: &[u8]) -> Result<Self, Failure> {
-        let message = RouteMessage::parse(&RouteMessageBuffer::new_checked(&payload)?)?;
+        let message = RouteMessage::parse(payload)?;
         let ip = |address| match address {
             RouteAddress::Inet(address) => Some(IpAddr::V4(address)),
             RouteAddress::Inet6(address) => Some(IpAddr::V6(address)),

@@ -7,11 +7,11 @@ use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 
+use libc::NETLINK_ROUTE;
 use netlink_packet_core::{
-    DoneBuffer, Emitable, ErrorBuffer, NLM_F_ACK, NLM_F_CAPPED, NLM_F_CREATE, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_EXCL,
-    NLM_F_REPLACE, NLM_F_REQUEST, NLMSG_ALIGNTO, NLMSG_DONE, NLMSG_ERROR, NetlinkBuffer, NetlinkHeader, NlasIterator,
+    DoneBuffer, Emitable, ErrorBuffer, NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_EXCL, NLM_F_REPLACE,
+    NLM_F_REQUEST, NetlinkBuffer, NetlinkHeader, NlasIterator,
 };
-use netlink_sys::protocols::NETLINK_ROUTE;
 use nix::sched::{CloneFlags, setns};
 use pintle_base::clock;
 
@@ -24,6 +24,9 @@ pub(crate) const ADD: u16 = NLM_F_CREATE | NLM_F_EXCL;
 pub(crate) const REPLACE: u16 = NLM_F_CREATE | NLM_F_REPLACE;
 /// The attribute of an extended acknowledgement that holds its text.
 const NLMSGERR_ATTR_MSG: u16 = 1;
+const NLMSG_ERROR: u16 = libc::NLMSG_ERROR as u16;
+const NLMSG_DONE: u16 = libc::NLMSG_DONE as u16;
+const NLMSG_ALIGNTO: u32 = 4;
 
 /// Runs `requests` on a new socket in the calling thread's network namespace. `operation` is the text of the error.
 ///
@@ -37,7 +40,7 @@ pub(crate) async fn run<T: Send + 'static>(
 
 /// As [`run`], for any netlink protocol.
 pub(crate) async fn run_on<T: Send + 'static>(
-    protocol: isize,
+    protocol: i32,
     operation: String,
     requests: impl FnOnce(&Socket) -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Error> {
@@ -62,14 +65,14 @@ struct Response {
 }
 
 impl Socket {
-    fn open(protocol: isize) -> io::Result<Self> {
+    fn open(protocol: i32) -> io::Result<Self> {
         let socket = netlink_sys::Socket::new(protocol)?;
         // The kernel queues the next response before `send` or `recv` returns, so there is never a reason to wait.
-        socket.set_non_blocking(true)?;
+        socket.set_nonblocking(true)?;
         // Older kernels lack these options. They then explain no errors, and leave the filtering of dumps to us.
         let _ = socket.set_cap_ack(true);
         let _ = socket.set_ext_ack(true);
-        let _ = socket.set_netlink_get_strict_chk(true);
+        let _ = socket.set_netlink_strict_chk(true);
         Ok(Self(socket))
     }
 
@@ -97,7 +100,7 @@ impl Socket {
 
     /// Requests a change.
     pub(crate) fn change(&self, kind: u16, flags: u16, message: &dyn Emitable) -> Result<(), Failure> {
-        self.request(kind, NLM_F_ACK | flags, &encode(message)).map(drop)
+        self.request(kind, NLM_F_ACK | flags, &encode(message)?).map(drop)
     }
 
     /// Deletes an object by the payload with which [`Socket::dump`] listed it. The errno `gone` counts as success.
@@ -110,7 +113,7 @@ impl Socket {
 
     /// Returns the payload that describes one object.
     pub(crate) fn get(&self, kind: u16, message: &dyn Emitable) -> Result<Vec<u8>, Failure> {
-        self.get_encoded(kind, &encode(message))
+        self.get_encoded(kind, &encode(message)?)
     }
 
     pub(crate) fn get_encoded(&self, kind: u16, message: &[u8]) -> Result<Vec<u8>, Failure> {
@@ -122,7 +125,7 @@ impl Socket {
     pub(crate) fn dump(&self, kind: u16, message: &dyn Emitable) -> Result<Vec<Vec<u8>>, Failure> {
         let mut response = Response::default();
         for _ in 0..limits::DUMP_ATTEMPTS {
-            response = self.request(kind, NLM_F_DUMP, &encode(message))?;
+            response = self.request(kind, NLM_F_DUMP, &encode(message)?)?;
             if !response.is_interrupted {
                 break;
             }
@@ -131,11 +134,9 @@ impl Socket {
     }
 
     fn request(&self, kind: u16, flags: u16, payload: &[u8]) -> Result<Response, Failure> {
-        let mut header = NetlinkHeader::default();
-        header.length = (header.buffer_len() + payload.len()) as u32;
-        header.message_type = kind;
-        header.flags = NLM_F_REQUEST | flags;
-        self.0.send(&[&encode(&header), payload].concat(), 0)?;
+        let length = (NetlinkHeader::LEN + payload.len()) as u32;
+        let header = NetlinkHeader::from_wire(length, kind, NLM_F_REQUEST | flags, 0, 0);
+        self.0.send(&[&encode(&header)?, payload].concat(), 0)?;
 
         let mut response = Response::default();
         loop {
@@ -143,42 +144,50 @@ impl Socket {
             // Only the kernel has port 0.
             let mut rest = if sender.port_number() == 0 { datagram.as_slice() } else { &[] };
             while !rest.is_empty() {
-                let message = NetlinkBuffer::new_checked(rest)?;
+                let message = NetlinkBuffer::new(rest)?;
                 response.is_interrupted |= message.flags() & NLM_F_DUMP_INTR != 0;
                 if matches!(message.message_type(), NLMSG_ERROR | NLMSG_DONE) {
                     return outcome(&message).map(|()| response);
                 }
                 response.payloads.push(message.payload().to_vec());
-                let length = message.length().next_multiple_of(NLMSG_ALIGNTO.into());
+                let length = message.length().next_multiple_of(NLMSG_ALIGNTO);
                 rest = rest.get(length as usize..).unwrap_or_default();
             }
         }
     }
 }
 
-fn encode(message: &dyn Emitable) -> Vec<u8> {
-    let mut bytes = vec![0; message.buffer_len()];
-    message.emit(&mut bytes);
-    bytes
+fn encode(message: &dyn Emitable) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    message.emit(&mut bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error.to_string()))?;
+    Ok(bytes)
 }
 
 /// Reads the last message of a response: the end of a dump, or an acknowledgement, which is an error with code 0.
 fn outcome(message: &NetlinkBuffer<&[u8]>) -> Result<(), Failure> {
-    let (code, attributes) = if message.message_type() == NLMSG_DONE {
-        let done = DoneBuffer::new_checked(message.payload())?;
-        (done.code(), Some(done.extended_ack()))
+    let (code, explanation) = if message.message_type() == NLMSG_DONE {
+        let done = DoneBuffer::new(message.payload())?;
+        (done.code().unwrap_or(0), explanation(done.extended_ack()))
     } else {
-        let error = ErrorBuffer::new_checked(message.payload())?;
-        // The attributes follow a copy of the request, which is capped to its header.
-        let attributes = error.payload().get(NetlinkHeader::default().buffer_len()..);
-        (error.code().map_or(0, i32::from), attributes.filter(|_| message.flags() & NLM_F_CAPPED != 0))
+        let error = ErrorBuffer::new(message.payload(), message.flags())?;
+        (error.code(), error.extended_ack().ok().and_then(explanation))
     };
     if code >= 0 {
         return Ok(());
     }
-    let mut attributes = NlasIterator::new(attributes.unwrap_or_default()).map_while(Result::ok);
-    let explanation = attributes.find(|found| found.kind() == NLMSGERR_ATTR_MSG).map(|found| text(found.value()));
     Err(Failure { source: io::Error::from_raw_os_error(code.saturating_neg()), explanation })
+}
+
+/// Returns the text of an extended acknowledgement. One that cannot be decoded must not hide the errno.
+fn explanation(acknowledgement: &[u8]) -> Option<String> {
+    let mut attributes = NlasIterator::new(acknowledgement).ok()?;
+    let message = attributes.find(|found| found.kind_bare() == NLMSGERR_ATTR_MSG)?;
+    Some(text(message.value()))
+}
+
+/// Returns the attributes that follow the `header_length` bytes of a payload's header.
+pub(crate) fn attributes(payload: &[u8], header_length: usize) -> Result<NlasIterator<'_>, Failure> {
+    Ok(NlasIterator::new(payload.get(header_length..).unwrap_or_default())?)
 }
 
 /// Decodes a string attribute, which ends in a zero byte and need not be UTF-8.

@@ -10,16 +10,13 @@ use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 
 use libc::{RTM_GETLINK, RTM_GETNSID, RTM_NEWLINK};
-use netlink_packet_core::{Emitable, NlasIterator, parse_i32, parse_u32};
-use netlink_packet_route::link::{LinkAttribute, LinkMessage, LinkMessageBuffer};
-use netlink_packet_route::nsid::{NsidAttribute, NsidMessage};
+use netlink_packet_core::{Parseable, parse_i32, parse_u32};
+use netlink_packet_route::link::{LinkAttribute, LinkFlags, LinkHeader, LinkLayerType, LinkMessage};
+use netlink_packet_route::nsid::{NsIdAttribute, NsIdMessage};
 
 use crate::error::{Error, Failure};
 use crate::socket::{self, Socket};
 use crate::{address, link};
-
-/// The attribute that holds a namespace's ID.
-const NETNSA_NSID: u16 = 1;
 
 /// An interface that is linked to one in another namespace, its peer.
 #[derive(Debug, Default)]
@@ -78,7 +75,7 @@ impl Port {
     /// Returns the peer's MTU, or `None` if the two are not a pair, as with a VLAN and its parent.
     pub async fn peer_mtu(&self) -> Result<Option<u32>, Error> {
         let index = self.index;
-        let request = message(self.peer_index, vec![LinkAttribute::IfNetnsId(self.peer_namespace)]);
+        let request = message(self.peer_index, vec![LinkAttribute::IfNetNsId(self.peer_namespace)]);
         socket::run(format!("read the peer of interface {}", self.name), move |socket| {
             let peer = decode(&socket.get(RTM_GETLINK, &request)?)?;
             Ok(peer.filter(|peer| peer.peer_index == index).map(|peer| peer.mtu))
@@ -93,9 +90,9 @@ impl Port {
         let operation = format!("inspect the namespace behind interface {}", self.name);
         self.run_in_peer_namespace(operation, namespaces, move |socket| {
             for payload in socket.dump(RTM_GETLINK, &LinkMessage::default())? {
-                let other = LinkMessageBuffer::new_checked(&payload)?;
-                let is_up = other.flags() & libc::IFF_UP as u32 != 0;
-                if other.link_index() != peer_index && other.link_layer_type() == libc::ARPHRD_ETHER && is_up {
+                let other = LinkHeader::parse(&payload)?;
+                let is_up = other.flags.contains(LinkFlags::Up);
+                if other.index != peer_index && other.link_layer_type == LinkLayerType::Ether && is_up {
                     return Ok(false);
                 }
             }
@@ -141,11 +138,10 @@ fn message(index: u32, attributes: Vec<LinkAttribute>) -> LinkMessage {
 
 /// Returns `None` for an interface that is not linked to one in another namespace.
 fn decode(payload: &[u8]) -> Result<Option<Port>, Failure> {
-    let message = LinkMessageBuffer::new_checked(payload)?;
-    let mut port = Port { index: message.link_index(), peer_namespace: -1, ..Port::default() };
-    for attribute in message.attributes() {
-        let attribute = attribute?;
-        match attribute.kind() {
+    let header = LinkHeader::parse(payload)?;
+    let mut port = Port { index: header.index, peer_namespace: -1, ..Port::default() };
+    for attribute in socket::attributes(payload, link::HEADER_LENGTH)? {
+        match attribute.kind_bare() {
             libc::IFLA_IFNAME => port.name = socket::text(attribute.value()),
             libc::IFLA_IFALIAS => port.alias = socket::text(attribute.value()),
             libc::IFLA_MTU => port.mtu = parse_u32(attribute.value())?,
@@ -160,13 +156,11 @@ fn decode(payload: &[u8]) -> Result<Option<Port>, Failure> {
 
 /// Returns the ID that `namespace` has in the socket's namespace, if it has one.
 fn namespace_id(socket: &Socket, namespace: &File) -> Result<Option<i32>, Failure> {
-    let mut request = NsidMessage::default();
-    request.attributes.push(NsidAttribute::Fd(namespace.as_raw_fd() as u32));
+    let mut request = NsIdMessage::default();
+    request.attributes.push(NsIdAttribute::Fd(namespace.as_raw_fd() as u32));
     let payload = socket.get(RTM_GETNSID, &request)?;
-    for attribute in NlasIterator::new(payload.get(request.header.buffer_len()..).unwrap_or_default()) {
-        let attribute = attribute?;
-        if attribute.kind() == NETNSA_NSID {
-            let id = parse_i32(attribute.value())?;
+    for attribute in NsIdMessage::parse(payload.as_slice())?.attributes {
+        if let NsIdAttribute::Id(id) = attribute {
             return Ok((id >= 0).then_some(id));
         }
     }

@@ -60,7 +60,7 @@ fn rules_for(policies: &[Value], port: i64) -> impl Iterator<Item = &Value> {
 pub async fn ingress_blocked(inquiry: &mut Inquiry<'_>, pod: &Value, ports: &[i64]) -> Option<Finding> {
     let (me, policies) = (ObjectRef::of(Kind::Pod, pod), isolating(inquiry, pod, "Ingress").await);
     let (names, describe) =
-        (Some(names_of(&policies)).filter(|_| !policies.is_empty())?, me.kubectl("describe networkpolicy"));
+        ((!policies.is_empty()).then(|| names_of(&policies))?, me.kubectl("describe networkpolicy"));
     if let Some(port) = ports.iter().find(|port| rules_for(&policies, **port).next().is_none()) {
         let sentence =
             format!("The NetworkPolicy {names} isolates its pods, and no rule lets anybody reach their port {port}.");

@@ -60,8 +60,7 @@ pub fn explain(member: Member<'_>, is_deadly: bool, message: &str, sockets: Opti
         true => (Cause::LivenessProbe, format!("is killed again and again by its {kind} probe")),
         false => (Cause::ReadinessProbe, "runs, but is not ready".to_owned()),
     };
-    let path =
-        Some(text(probe, "/httpGet/path")).filter(|_| lower.contains("statuscode")).map(|path| format!(" for {path}"));
+    let path = lower.contains("statuscode").then(|| format!(" for {}", text(probe, "/httpGet/path")));
     let error = format!("{}{}", quoted(message).trim_end_matches(':'), path.unwrap_or_default());
     Finding::broken(cause, format!("The container {} {effect}: {meaning}. {error}.", member.name()), next)
 }

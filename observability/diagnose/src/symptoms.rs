@@ -197,7 +197,7 @@ fn known(cause: Cause, meaning: impl Into<String>, next: impl Into<String>) -> M
 }
 
 fn forbidden(member: Member<'_>, line: &str) -> Meaning {
-    let account = Some(text(member.pod, "/spec/serviceAccountName")).filter(|_| line.contains(" cannot "))?;
+    let account = line.contains(" cannot ").then(|| text(member.pod, "/spec/serviceAccountName"))?;
     known(
         Cause::Refused,
         format!("lacks an RBAC permission for its service account {account}"),

@@ -110,8 +110,11 @@ fn outdated(me: &ObjectRef, workload: &Value, pod: &Value) -> Option<Finding> {
     let (current, own) =
         (workload["status"]["updateRevision"].as_str()?, text(pod, "/metadata/labels/controller-revision-hash"));
     let is_held_back = number(workload, "/spec/updateStrategy/rollingUpdate/partition") > 0;
-    let name = Some(text(pod, "/metadata/name"))
-        .filter(|_| me.kind == Kind::StatefulSet && own != current && !is_held_back)?;
+    if me.kind != Kind::StatefulSet || own == current || is_held_back {
+        return None;
+    }
+
+    let name = text(pod, "/metadata/name");
     let sentence = format!(
         "The template has been changed, but the failing pod {name} has the old revision, and a StatefulSet does not replace a pod that is not ready."
     );

@@ -51,7 +51,7 @@ pub(super) fn read(config: &TlsConfig, enable_https: bool, address: &Address) ->
         Some(pem) => trusting(CaBundle::from_pem(&pem)).ok_or("caFile or caData holds no certificate")?,
         None if config.insecure || enable_https => {
             tracing::warn!(extender = address.name, "the extender's certificate is not checked: no authority is given");
-            AnyServer::verifier(&rustls::crypto::ring::default_provider())
+            AnyServer::verifier(&pintle_wire::tls::crypto_provider())
         }
         None => CaBundle::system()
             .and_then(trusting)

@@ -178,7 +178,7 @@ impl Draft {
         if self.rows.positions.len() >= self.sizes.rows || self.rows.bytes.len() >= self.sizes.part_bytes {
             let next = Bytes::copy_from_slice(row.key);
             self.end(Some(next.clone()), at);
-            self.from = Some(next).filter(|_| !self.is_full());
+            self.from = (!self.is_full()).then_some(next);
         }
         if self.from.is_some() {
             self.rows.push(row);

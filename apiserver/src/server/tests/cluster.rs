@@ -95,7 +95,7 @@ impl Pki {
     }
 
     fn server(&self, name: &str) -> Tls {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(pintle_wire::tls::crypto_provider());
         let verifier = rustls::server::WebPkiClientVerifier::builder_with_provider(self.roots(), Arc::clone(&provider));
         let clients = ClientCertificates::with_verifier(verifier.build().expect("verifier"));
         let (certificate, key) = self.leaf(&format!("system:pintle:server:{name}"), "system:pintle:servers");
@@ -110,7 +110,7 @@ impl Pki {
 
     /// A client; without a name it shows no certificate.
     fn client(&self, subject: Option<(&str, &str)>) -> rustls::ClientConfig {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(pintle_wire::tls::crypto_provider());
         let builder = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("versions")
@@ -296,7 +296,7 @@ impl Cluster {
     pub async fn kubelet(&self, subject: &str, is_trusted: bool) -> (u16, mpsc::UnboundedReceiver<String>) {
         let other = Pki::new();
         let (certificate, key) = if is_trusted { &self.pki } else { &other }.leaf(subject, "system:nodes");
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(pintle_wire::tls::crypto_provider());
         let clients =
             rustls::server::WebPkiClientVerifier::builder_with_provider(self.pki.roots(), Arc::clone(&provider));
         let tls = rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();

@@ -5,14 +5,13 @@
 //! nonce or IV.
 
 use aes::cipher::consts::{U12, U16};
-use aes::cipher::generic_array::GenericArray;
 use aes::cipher::{
-    BlockCipher, BlockDecrypt, BlockDecryptMut, BlockEncrypt, BlockEncryptMut, BlockSizeUser, InnerIvInit, KeyInit,
+    BlockCipherDecrypt, BlockCipherEncrypt, BlockModeDecrypt, BlockModeEncrypt, BlockSizeUser, InnerIvInit, KeyInit,
     KeyIvInit, StreamCipher,
 };
 use aes::{Aes128, Aes192, Aes256};
 use aes_gcm::AesGcm;
-use aes_gcm::aead::AeadInPlace;
+use aes_gcm::aead::AeadInOut;
 use poly1305::Poly1305;
 use ring::rand::{SecureRandom, SystemRandom};
 use salsa20::XSalsa20;
@@ -56,6 +55,12 @@ pub(super) fn secretbox(key: &[u8]) -> Option<Box<dyn Cipher>> {
     Some(Box::new(Secretbox(key.try_into().ok()?)))
 }
 
+fn random<const N: usize>() -> Result<[u8; N], Fault> {
+    let mut bytes = [0; N];
+    fill(&mut bytes)?;
+    Ok(bytes)
+}
+
 /// Fills `bytes` from the system's secure random generator.
 pub(super) fn fill(bytes: &mut [u8]) -> Result<(), Fault> {
     SystemRandom::new().fill(bytes).map_err(|_| "unable to read sufficient random bytes")
@@ -65,32 +70,34 @@ struct Cbc<C>(C);
 
 impl<C> Cipher for Cbc<C>
 where
-    C: BlockCipher + BlockEncrypt + BlockDecrypt + BlockSizeUser<BlockSize = U16> + Send + Sync,
+    C: BlockCipherEncrypt + BlockCipherDecrypt + BlockSizeUser<BlockSize = U16> + Send + Sync,
 {
     fn seal(&self, plain: &[u8], _: &[u8]) -> Result<Vec<u8>, Fault> {
+        let iv: [u8; BLOCK] = random()?;
         let padding = BLOCK - plain.len() % BLOCK;
         let mut out = Vec::with_capacity(BLOCK + plain.len() + padding);
-        out.resize(BLOCK, 0);
-        fill(&mut out)?;
+        out.extend_from_slice(&iv);
         out.extend_from_slice(plain);
         out.resize(out.len() + padding, u8::try_from(padding).unwrap_or_default());
-        let (iv, body) = out.split_at_mut(BLOCK);
-        let mut mode = cbc::Encryptor::inner_iv_init(&self.0, GenericArray::from_slice(iv));
-        for block in body.chunks_exact_mut(BLOCK) {
-            mode.encrypt_block_mut(GenericArray::from_mut_slice(block));
+
+        let mut mode = cbc::Encryptor::inner_iv_init(&self.0, &iv.into());
+        let (blocks, _) = out[BLOCK..].as_chunks_mut::<BLOCK>();
+        for block in blocks {
+            mode.encrypt_block(block.into());
         }
         Ok(out)
     }
 
     fn open(&self, sealed: &[u8], _: &[u8]) -> Result<Vec<u8>, Fault> {
-        let (iv, body) = sealed.split_at_checked(BLOCK).ok_or(SHORT)?;
+        let (iv, body) = sealed.split_first_chunk::<BLOCK>().ok_or(SHORT)?;
         if body.len() % BLOCK != 0 {
             return Err("the stored data is not a multiple of the block size");
         }
         let mut out = body.to_vec();
-        let mut mode = cbc::Decryptor::inner_iv_init(&self.0, GenericArray::from_slice(iv));
-        for block in out.chunks_exact_mut(BLOCK) {
-            mode.decrypt_block_mut(GenericArray::from_mut_slice(block));
+        let mut mode = cbc::Decryptor::inner_iv_init(&self.0, iv.into());
+        let (blocks, _) = out.as_chunks_mut::<BLOCK>();
+        for block in blocks {
+            mode.decrypt_block(block.into());
         }
         let last = out.last().copied().unwrap_or(0);
         let size = out.len().checked_sub(usize::from(last)).filter(|_| last > 0);
@@ -105,25 +112,26 @@ where
 
 struct Gcm<A>(A);
 
-impl<A: AeadInPlace<NonceSize = U12, TagSize = U16> + Send + Sync> Cipher for Gcm<A> {
+impl<A: AeadInOut<NonceSize = U12, TagSize = U16> + Send + Sync> Cipher for Gcm<A> {
     fn seal(&self, plain: &[u8], store_key: &[u8]) -> Result<Vec<u8>, Fault> {
+        let nonce: [u8; NONCE] = random()?;
         let mut out = Vec::with_capacity(NONCE + plain.len() + TAG);
-        out.resize(NONCE, 0);
-        fill(&mut out)?;
+        out.extend_from_slice(&nonce);
         out.extend_from_slice(plain);
-        let (nonce, body) = out.split_at_mut(NONCE);
-        let tag = self.0.encrypt_in_place_detached(GenericArray::from_slice(nonce), store_key, body);
+        let body = &mut out[NONCE..];
+        let tag = self.0.encrypt_inout_detached(&nonce.into(), store_key, body.into());
         out.extend_from_slice(&tag.map_err(|_| "the value is too long for AES-GCM")?);
         Ok(out)
     }
 
     fn open(&self, sealed: &[u8], store_key: &[u8]) -> Result<Vec<u8>, Fault> {
         const FAILED: Fault = "cipher: message authentication failed";
-        let (nonce, body) = sealed.split_at_checked(NONCE).ok_or(SHORT)?;
-        let (body, tag) = body.len().checked_sub(TAG).map(|size| body.split_at(size)).ok_or(FAILED)?;
+        let (nonce, body) = sealed.split_first_chunk::<NONCE>().ok_or(SHORT)?;
+        let (body, tag) = body.split_last_chunk::<TAG>().ok_or(FAILED)?;
         let mut out = body.to_vec();
-        let (nonce, tag) = (GenericArray::from_slice(nonce), GenericArray::from_slice(tag));
-        self.0.decrypt_in_place_detached(nonce, store_key, &mut out, tag).map_err(|_| FAILED)?;
+        self.0
+            .decrypt_inout_detached(nonce.into(), store_key, out.as_mut_slice().into(), tag.into())
+            .map_err(|_| FAILED)?;
         Ok(out)
     }
 }
@@ -132,21 +140,20 @@ impl<A: AeadInPlace<NonceSize = U12, TagSize = U16> + Send + Sync> Cipher for Gc
 struct Secretbox([u8; 32]);
 
 impl Secretbox {
-    fn stream(&self, nonce: &[u8]) -> (XSalsa20, Poly1305) {
-        let mut stream =
-            <XSalsa20 as KeyIvInit>::new(GenericArray::from_slice(&self.0), GenericArray::from_slice(nonce));
+    fn stream(&self, nonce: &[u8; BOX_NONCE]) -> (XSalsa20, Poly1305) {
+        let mut stream = <XSalsa20 as KeyIvInit>::new(&self.0.into(), nonce.into());
         let mut key = [0; 32];
         stream.apply_keystream(&mut key);
-        (stream, <Poly1305 as KeyInit>::new(GenericArray::from_slice(&key)))
+        (stream, <Poly1305 as KeyInit>::new(&key.into()))
     }
 }
 
 impl Cipher for Secretbox {
     fn seal(&self, plain: &[u8], _: &[u8]) -> Result<Vec<u8>, Fault> {
+        let nonce: [u8; BOX_NONCE] = random()?;
+        let (mut stream, tag) = self.stream(&nonce);
         let mut out = Vec::with_capacity(BOX_NONCE + TAG + plain.len());
-        out.resize(BOX_NONCE, 0);
-        fill(&mut out)?;
-        let (mut stream, tag) = self.stream(&out);
+        out.extend_from_slice(&nonce);
         out.resize(BOX_NONCE + TAG, 0);
         out.extend_from_slice(plain);
         stream.apply_keystream(&mut out[BOX_NONCE + TAG..]);
@@ -156,7 +163,7 @@ impl Cipher for Secretbox {
     }
 
     fn open(&self, sealed: &[u8], _: &[u8]) -> Result<Vec<u8>, Fault> {
-        let (nonce, rest) = sealed.split_at_checked(BOX_NONCE).ok_or(SHORT)?;
+        let (nonce, rest) = sealed.split_first_chunk::<BOX_NONCE>().ok_or(SHORT)?;
         let (tag, body) = rest.split_at_checked(TAG).ok_or(SHORT)?;
         let (mut stream, expected) = self.stream(nonce);
         if !bool::from(expected.compute_unpadded(body).as_slice().ct_eq(tag)) {

@@ -10,7 +10,7 @@ use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, RootCertStore};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::{provider, verify_server_with};
+use super::{crypto_provider, verify_server_with};
 
 /// Locations of the system's CA bundle. The variable is the one that Go and OpenSSL read.
 const SYSTEM_VARIABLE: &str = "SSL_CERT_FILE";
@@ -52,7 +52,7 @@ impl CaBundle {
     /// As in Go, a leaf that is itself in the bundle is trusted, even if it is marked as a CA: `openssl req -x509`
     /// creates such certificates, and people serve with them. Its name and validity period are still checked.
     pub fn verifier(self) -> Arc<dyn ServerCertVerifier> {
-        let (roots, algorithms) = (self.roots(), provider().signature_verification_algorithms);
+        let (roots, algorithms) = (self.roots(), crypto_provider().signature_verification_algorithms);
         verify_server_with(move |presented, name| {
             let (leaf, now) = (ParsedCertificate::try_from(presented.leaf)?, presented.now);
             if self.0.iter().any(|trusted| trusted == presented.leaf) {

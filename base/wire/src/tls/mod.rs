@@ -19,7 +19,7 @@ use rustls::client::WantsClientCert;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, ConfigBuilder};
+use rustls::{ClientConfig, ConfigBuilder, WantsVerifier};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -28,17 +28,24 @@ pub use bundle::{CaBundle, certificates};
 pub use subject::common_name;
 pub use verifiers::{AnyServer, ClientAuth, Presented, accept_any_certificate, verify_client_with, verify_server_with};
 
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+/// Internal. The cryptography of every TLS connection.
+#[doc(hidden)]
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, which docs/security/hardening.md states")]
+pub fn crypto_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
+/// Internal. Starts a client configuration for TLS 1.2 and 1.3.
+#[doc(hidden)]
+pub fn client_config_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
+    ClientConfig::builder_with_provider(Arc::new(crypto_provider()))
+        .with_safe_default_protocol_versions()
+        .expect("ring supports the default versions")
 }
 
 /// Starts a client configuration for TLS 1.2 and 1.3 that verifies servers with `verifier`.
 pub fn client_builder(verifier: Arc<dyn ServerCertVerifier>) -> ConfigBuilder<ClientConfig, WantsClientCert> {
-    ClientConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()
-        .expect("ring supports the default versions")
-        .dangerous()
-        .with_custom_certificate_verifier(verifier)
+    client_config_builder().dangerous().with_custom_certificate_verifier(verifier)
 }
 
 /// Runs the client's handshake on `stream`. The server's certificate must be valid for `host`, a name or an IP address.

@@ -9,7 +9,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use super::provider;
+use super::crypto_provider;
 
 /// The certificate chain that a peer has sent.
 #[derive(Clone, Copy)]
@@ -24,7 +24,7 @@ pub struct Presented<'a> {
 pub fn verify_server_with(
     check: impl Fn(Presented<'_>, &ServerName<'_>) -> Result<(), Error> + Send + Sync + 'static,
 ) -> Arc<dyn ServerCertVerifier> {
-    Arc::new(ServerVerifier { check: Box::new(check), algorithms: provider().signature_verification_algorithms })
+    Arc::new(ServerVerifier { check: Box::new(check), algorithms: crypto_provider().signature_verification_algorithms })
 }
 
 /// Accepts any certificate, provided that the server holds its key.
@@ -45,7 +45,7 @@ pub fn verify_client_with(
     hints: Vec<DistinguishedName>,
     check: impl Fn(Presented<'_>) -> Result<(), Error> + Send + Sync + 'static,
 ) -> Arc<dyn ClientCertVerifier> {
-    let algorithms = provider().signature_verification_algorithms;
+    let algorithms = crypto_provider().signature_verification_algorithms;
     Arc::new(ClientVerifier { auth, hints, check: Box::new(check), algorithms })
 }
 

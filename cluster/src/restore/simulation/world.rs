@@ -279,7 +279,7 @@ impl Cluster {
     fn write(&mut self, now: i64) {
         if self.has_leader(now) {
             let value = format!("{}:{}", self.keys.generation, self.history.revision());
-            self.commit(now, Some((format!("key-{}", pick(8)), Some(value).filter(|_| !one_in(4)))));
+            self.commit(now, Some((format!("key-{}", pick(8)), (!one_in(4)).then_some(value))));
         }
     }
 

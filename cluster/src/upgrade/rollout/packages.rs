@@ -156,10 +156,23 @@ pub fn is_digest(text: &str) -> bool {
 
 /// The SHA-256 of a file, in hex.
 pub fn digest(path: &Path) -> Result<String> {
-    let mut hasher = Sha256::new();
+    let mut hasher = Hasher(Sha256::new());
     let hashed = File::open(path).and_then(|mut file| io::copy(&mut file, &mut hasher));
     hashed.with_context(|| format!("read {}", path.display()))?;
-    Ok(hex::encode(hasher.finalize()))
+    Ok(hex::encode(hasher.0.finalize()))
+}
+
+struct Hasher(Sha256);
+
+impl Write for Hasher {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.update(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// Fails unless the file system of `directory` has room for `bytes`, and a reserve.

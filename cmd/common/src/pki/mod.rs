@@ -228,7 +228,9 @@ impl Authority {
     }
 
     pub fn clients(&self) -> Result<Arc<dyn ClientCertVerifier>> {
-        let verifier = rustls::server::WebPkiClientVerifier::builder(Arc::new(self.roots()?)).build();
+        let roots = Arc::new(self.roots()?);
+        let provider = Arc::new(pintle_wire::tls::crypto_provider());
+        let verifier = rustls::server::WebPkiClientVerifier::builder_with_provider(roots, provider).build();
         verifier.context("build the client certificate verifier")
     }
 
@@ -251,7 +253,7 @@ impl Authority {
 
     /// TLS for dialling servers of this cluster as `leaf`.
     pub fn client_config(&self, leaf: &Leaf, alpn: &[&str]) -> Result<Arc<rustls::ClientConfig>> {
-        let mut config = rustls::ClientConfig::builder()
+        let mut config = pintle_wire::tls::client_config_builder()
             .with_root_certificates(self.roots()?)
             .with_client_auth_cert(self.chain(leaf)?, private_key(&leaf.key)?)
             .context("use the client certificate")?;
@@ -466,7 +468,7 @@ mod tests {
 
         let names = ["localhost".to_owned(), "127.0.0.1".to_owned()];
         let leaf = again.issue(&Subject { common_name: "s1", organizations: &["o"], names: &names }).expect("issue");
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = pintle_wire::tls::crypto_provider().install_default();
         again.server_config(&leaf, &["h2"]).expect("server config");
         again.client_config(&leaf, &["h2"]).expect("client config");
     }

@@ -203,7 +203,9 @@ mod tests {
     fn trusts_server(client: &Authority, server: &Authority) -> bool {
         let leaf = server.issue(&Subject { common_name: "s", organizations: &[], names: &["s".to_owned()] });
         let chain = server.chain(&leaf.expect("issued")).expect("chain");
-        let verifier = WebPkiServerVerifier::builder(Arc::new(client.roots().expect("roots"))).build().expect("built");
+        let roots = Arc::new(client.roots().expect("roots"));
+        let provider = Arc::new(pintle_wire::tls::crypto_provider());
+        let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider).build().expect("built");
         verifier
             .verify_server_cert(&chain[0], &chain[1..], &"s".try_into().expect("name"), &[], UnixTime::now())
             .is_ok()
@@ -217,7 +219,7 @@ mod tests {
 
     #[test]
     fn neighbouring_phases_accept_each_other_and_the_last_refuses_the_old_key() {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = pintle_wire::tls::crypto_provider().install_default();
         let directory = tempfile::tempdir().expect("tempdir");
         type Accepts = fn(&Authority, &Authority) -> bool;
         for (kind, accepts) in [(KeyKind::Ca, accepts_client as Accepts), (KeyKind::ServiceAccountKey, accepts_token)] {
@@ -229,7 +231,7 @@ mod tests {
 
     #[test]
     fn the_first_ca_still_trusts_servers_and_identifies_the_cluster_after_four_rotations() {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = pintle_wire::tls::crypto_provider().install_default();
         let directory = tempfile::tempdir().expect("tempdir");
         let first = Authority::load_or_create(directory.path(), "test").expect("keys");
         for rotation in 1..=CROSS_CERTIFICATES + 1 {
@@ -242,7 +244,7 @@ mod tests {
 
     #[test]
     fn a_replacement_that_fails_at_any_file_leaves_usable_keys_and_can_be_repeated() {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = pintle_wire::tls::crypto_provider().install_default();
         let source = tempfile::tempdir().expect("tempdir");
         let [old, .., new] = rotate(source.path(), KeyKind::Ca);
         for file in ["keyring.json", "ca.crt", "ca.key"] {

@@ -165,7 +165,7 @@ impl RunArgs {
             line.flag("servers", list(&drill.servers)).flag("rounds", Some(drill.rounds));
             line.flag("unit", drill.unit.as_ref()).flag("ssh", drill.unit.as_ref().map(|_| &drill.ssh));
             line.flag("cut", drill.cut.as_ref()).flag("heal", drill.heal.as_ref());
-            line.flag("image", Some(&drill.image).filter(|_| !drill.no_service_traffic));
+            line.flag("image", (!drill.no_service_traffic).then_some(&drill.image));
             line.0.extend(drill.no_service_traffic.then(|| "--no-service-traffic".to_owned()));
             line.0.extend(drill.options.flags());
         } else {
@@ -175,8 +175,8 @@ impl RunArgs {
         }
         if drill.kubeconfig.is_none() && self.cluster.is_none() && self.endpoints.is_empty() {
             line.flag("members", Some(self.members)).flag("nodes", self.nodes).flag("conditions", self.conditions);
-            line.flag("heartbeat-interval", Some(self.heartbeat_interval).filter(|_| self.nodes.is_none()));
-            line.flag("election-timeout", Some(self.election_timeout).filter(|_| self.nodes.is_none()));
+            line.flag("heartbeat-interval", self.nodes.is_none().then_some(self.heartbeat_interval));
+            line.flag("election-timeout", self.nodes.is_none().then_some(self.election_timeout));
             line.flag("beside", path(&self.beside)).flag("previous", path(&self.previous));
         }
         line.flag("cluster", self.cluster.as_ref()).flag("endpoints", list(&self.endpoints)).flag("user", user);

@@ -225,7 +225,7 @@ fn block_on_with(niceness: i32, work: impl Future<Output = Result<u8>>) -> Resul
 
 /// A runtime whose worker threads have this niceness.
 fn runtime(niceness: i32) -> io::Result<tokio::runtime::Runtime> {
-    if rustls::crypto::ring::default_provider().install_default().is_err() {
+    if pintle_wire::tls::crypto_provider().install_default().is_err() {
         eprintln!("the TLS provider was already chosen");
     }
     let begin = move || {

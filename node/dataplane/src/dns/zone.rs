@@ -256,7 +256,9 @@ impl Zone {
     /// Handles empty non-terminals, the zone apex and `dns-version`.
     fn empty(&self, labels: &[&str], name: &Name, kind: RecordType) -> Answer {
         let data = match (labels, kind) {
-            (["dns-version"], RecordType::TXT | RecordType::ANY) => RData::TXT(TXT::new(vec!["1.1.0".to_owned()])),
+            (["dns-version"], RecordType::TXT | RecordType::ANY) => RData::TXT(
+                TXT::try_new([b"1.1.0".as_slice()].into_iter()).expect("the version is shorter than 256 bytes"),
+            ),
             ([], RecordType::SOA | RecordType::ANY) => self.soa().data,
             _ => return Answer::NoData(self.soa()),
         };

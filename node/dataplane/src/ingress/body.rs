@@ -71,7 +71,7 @@ impl RequestBody {
     /// Limits the body's size, and returns a receiver of its progress.
     pub fn supervise(&mut self, limit: Option<u64>) -> watch::Receiver<bool> {
         let (sender, receiver) = watch::channel(false);
-        (self.allowance, self.progress) = (limit, Some(sender).filter(|_| !self.is_end_stream()));
+        (self.allowance, self.progress) = (limit, (!self.is_end_stream()).then_some(sender));
         receiver
     }
 }

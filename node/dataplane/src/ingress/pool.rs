@@ -47,6 +47,7 @@ enum Sender {
 }
 
 impl Sender {
+    #[expect(clippy::result_large_err, reason = "hyper's error returns the request, so that it can be sent again")]
     async fn send(
         &mut self,
         request: Request<RequestBody>,

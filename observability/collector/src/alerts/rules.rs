@@ -379,7 +379,7 @@ mod tests {
     fn servers(states: &str) -> Facts {
         let server = |(index, state)| {
             let report = HealthReport { is_leaderless: state == 'l', ..HealthReport::default() };
-            (Member { name: format!("s{index}"), is_voter: true }, Some(report).filter(|_| state != 'd'))
+            (Member { name: format!("s{index}"), is_voter: true }, (state != 'd').then_some(report))
         };
         Facts { servers: states.chars().enumerate().map(server).collect(), ..Facts::default() }
     }

@@ -163,7 +163,8 @@ impl Builder {
                 }
             }
         }
-        for (number, page) in table.chunks_exact_mut(PAGE_BYTES).enumerate() {
+        let (pages, _) = table.as_chunks_mut::<PAGE_BYTES>();
+        for (number, page) in pages.iter_mut().enumerate() {
             let (bits, sum) = page.split_at_mut(PAGE_BITS / 8);
             sum.copy_from_slice(&checksum(number, bits));
         }

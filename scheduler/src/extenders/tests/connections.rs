@@ -100,7 +100,7 @@ fn issue(authority: &Authority) -> (Certificate, KeyPair) {
 }
 
 async fn secure(certificate: &Certificate, key: &KeyPair, clients: Option<&Authority>) -> Server {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(pintle_wire::tls::crypto_provider());
     let verifier = clients.map_or_else(WebPkiClientVerifier::no_client_auth, |authority| {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(authority.der().clone()).unwrap();

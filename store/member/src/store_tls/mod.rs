@@ -21,7 +21,7 @@ pub use self::verifier::{Verifier, advice};
 /// Returns ring's algorithms, with P-521 signatures added.
 pub fn provider() -> CryptoProvider {
     let signature_verification_algorithms = *signatures::ALGORITHMS;
-    CryptoProvider { signature_verification_algorithms, ..rustls::crypto::ring::default_provider() }
+    CryptoProvider { signature_verification_algorithms, ..pintle_wire::tls::crypto_provider() }
 }
 
 /// Pairs a certificate chain with its key, for a server or a client to present.

@@ -19,7 +19,7 @@ pub(super) static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::ne
     const ADDED: &[Algorithm] = &[&P521::Sha256, &P521::Sha384, &P521::Sha512];
     const WITH_SHA512: &[Algorithm] = &[&P521::Sha512];
 
-    let standard = crypto::ring::default_provider().signature_verification_algorithms;
+    let standard = pintle_wire::tls::crypto_provider().signature_verification_algorithms;
     let mut mapping: Vec<(SignatureScheme, &'static [Algorithm])> = Vec::new();
     for (scheme, algorithms) in standard.mapping {
         // In TLS 1.2 a scheme does not fix the curve. TLS 1.3 uses only the first algorithm of each.

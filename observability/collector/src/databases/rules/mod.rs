@@ -59,9 +59,10 @@ impl Rules {
         for file in files {
             let parsed = file::parse(&file.text).and_then(|groups| {
                 let count = keys.len() + groups.iter().map(|group| group.rules.len().max(1)).sum::<usize>();
-                Some(groups)
-                    .filter(|_| count <= limits::RULES)
-                    .ok_or(format!("a namespace has at most {} rules", limits::RULES))
+                if count > limits::RULES {
+                    return Err(format!("a namespace has at most {} rules", limits::RULES));
+                }
+                Ok(groups)
             });
             let groups = parsed.unwrap_or_else(|error| {
                 reports.push(GroupReport { file: file.name.clone(), error: Some(error), ..GroupReport::default() });
