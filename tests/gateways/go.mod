@@ -1,6 +1,6 @@
 module gateways
 
-go 1.26.4
+go 1.27.0
 
 require sigs.k8s.io/gateway-api/conformance v1.6.1
 

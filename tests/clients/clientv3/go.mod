@@ -1,6 +1,6 @@
 module pintle/tests/clients/clientv3
 
-go 1.25.0
+go 1.27.0
 
 require (
 	go.etcd.io/etcd/api/v3 v3.5.30

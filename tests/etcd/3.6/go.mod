@@ -1,7 +1,7 @@
 // Pins the programs of etcd 3.6 for scripts/build-etcd.
 module pintle.test/etcd
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/VividCortex/ewma v1.2.0 // indirect
