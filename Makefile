@@ -155,11 +155,11 @@ integration: build ## Run upstream's integration tests of controllers and access
 kubernetes-clients: setup-api build ## Create and read every kind with the official Python, Java and JavaScript clients; needs root, Maven and npm
 	tests/kubernetes-clients/run
 
-why-cases: setup-run build ## Score pintle why on 40 breakages from public threads; needs root
+why-cases: setup-run setup-python build ## Score pintle why on 40 breakages from public threads; needs root
 	tests/why/run tuning
 	tests/why/run held-out
 
-kube-prometheus: setup-run build ## Count kube-prometheus's alerts and panels that lack a metric, and test remote write (MANIFESTS=directory); needs root
+kube-prometheus: setup-run setup-python build ## Count kube-prometheus's alerts and panels that lack a metric, and test remote write (MANIFESTS=directory); needs root
 	tests/kube-prometheus/run "$(MANIFESTS)"
 
 etcd-versions: setup-tools ## Run the differential, migration and snapshot tests with etcd 3.6 and 3.7, which are built the first time; needs Go

@@ -34,7 +34,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v5
         with:
-          node-version: 22
+          node-version: 26
       - uses: actions/setup-go@v6
         with:
           go-version-file: tools/bench/clients/go.mod
@@ -45,6 +45,14 @@ jobs:
             /var/cache/ci/pintle
             /usr/local/cargo/registry
           key: pintle-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml', 'scripts/setup') }}
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - name: Install the pinned Python
+        run: |
+          micromamba create -y -q -p /opt/python --override-channels -c conda-forge "python=$(cat .python-version)"
+          ln -s /opt/python/bin/python3 /usr/local/bin/python3
       - name: Install the pinned Rust
         run: rustup toolchain install
       - name: Let git read the runner's checkout as root

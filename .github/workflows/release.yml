@@ -40,6 +40,10 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
+      - name: Install the pinned Python
+        run: |
+          micromamba create -y -q -p /opt/python --override-channels -c conda-forge "python=$(cat .python-version)"
+          ln -s /opt/python/bin/python3 /usr/local/bin/python3
       - name: Install the pinned Rust
         run: rustup toolchain install && rustup component add llvm-tools
       - run: make release

@@ -4,13 +4,15 @@
 # shellcheck disable=SC2034 # the scripts that source this file use its variables
 
 OLDEST_GLIBC=2.28
-TOOLCHAIN_GCC=14.3
+GCC_AMD64=16.2
+# GCC 16 is untested for arm64.
+GCC_ARM64=15.2
 
 # Sets `arch` to Debian's name, `machine` to the kernel's, and the paths of the toolchain: [amd64|arm64], by default this machine's
 select_architecture() {
     case ${1:-$(uname -m)} in
-    amd64 | x86_64) arch=amd64 machine=x86_64 conda_platform=linux-64 ;;
-    arm64 | aarch64) arch=arm64 machine=aarch64 conda_platform=linux-aarch64 ;;
+    amd64 | x86_64) arch=amd64 machine=x86_64 conda_platform=linux-64 toolchain_gcc=$GCC_AMD64 ;;
+    arm64 | aarch64) arch=arm64 machine=aarch64 conda_platform=linux-aarch64 toolchain_gcc=$GCC_ARM64 ;;
     *)
         echo "pintle has no packages for the architecture ${1:-$(uname -m)}; it has them for amd64 and arm64" >&2
         exit 2
@@ -25,7 +27,7 @@ select_architecture() {
 is_native() { [ "$machine" = "$(uname -m)" ]; }
 
 # scripts/setup writes this file last.
-has_toolchain() { [ "$(cat "$toolchain/version" 2> /dev/null)" = "$TOOLCHAIN_GCC $OLDEST_GLIBC" ]; }
+has_toolchain() { [ "$(cat "$toolchain/version" 2> /dev/null)" = "$toolchain_gcc $OLDEST_GLIBC" ]; }
 
 # Makes `cargo build --target "$rust_target"` use the toolchain.
 use_toolchain() {

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import yaml  # type: ignore[import]
+from libraries import yaml
 from rest import APPLY_PATCH, JSON_PATCH, MERGE_PATCH, PROTOBUF, Client, Request
 from mutations import ABSENT, FieldPath, Schema, Schemas, changed, merge_patch
 from recording import Case

@@ -57,7 +57,7 @@ REQUESTS: list[tuple[Any, ...]] = [
       for amount in (0.5, 1000, "1000m", "1e3", "1.5Gi", "0.0001", "+1", "1.", ".5", "1K", " 1", "1024Mi", "1e-10", "9999999999Ei", None, "")],
     *[("PATCH", "^/deployments/sample" + DRY, {"spec": {"replicas": count}}, MERGE_PATCH) for count in (1.0, 1.5, "1", 2**31, None)],
     *[("PATCH", CM + DRY, body, JSON_PATCH) for body in (
-        [], {}, [{"op": "test", "path": "/data/a", "value": "x"}], [{"op": "remove", "path": "/data/none"}], [{"op": "replace", "path": "/data/none", "value": "x"}],
+        list[Any](), dict[str, Any](), [{"op": "test", "path": "/data/a", "value": "x"}], [{"op": "remove", "path": "/data/none"}], [{"op": "replace", "path": "/data/none", "value": "x"}],
         [{"op": "add", "path": "/none/a", "value": "x"}], [{"op": "test", "path": "/data/none", "value": None}], [{"op": "odd", "path": "/data"}],
         [{"op": "add", "path": "/data/x"}], [{"op": "move", "from": "/data/a", "path": "/data/b"}], [{"op": "remove", "path": "/metadata/ownerReferences/-1"}],
         [{"op": "replace", "path": "/metadata/resourceVersion", "value": "1"}], [{"op": "replace", "path": "/metadata/uid", "value": "a"}],
@@ -67,7 +67,7 @@ REQUESTS: list[tuple[Any, ...]] = [
         {"strategy": {"$patch": "delete"}}, {"strategy": {"$patch": "odd"}}, {"template": {"spec": {"containers": [{"image": "a"}]}}},
         {"template": {"spec": {"containers": [{"name": "d", "image": "a"}]}}}, {"template": {"spec": {"containers": [{"name": "c", "$patch": "delete"}]}}},
         {"template": {"spec": {"containers": [{"name": "c", "env": [{"name": "A", "value": "1"}, {"name": "A", "value": "2"}]}]}}},
-        {"template": {"metadata": {"creationTimestamp": None}}}, {"template": {"spec": {"containers": []}}})],
+        {"template": {"metadata": {"creationTimestamp": None}}}, {"template": {"spec": {"containers": list[Any]()}}})],
     ("PATCH", CM + DRY, {}, JSON), ("PATCH", CM + DRY + "&force=true", {}, MERGE_PATCH), ("PATCH", CM + DRY, "null", MERGE_PATCH), ("PATCH", CM + DRY, {"kind": "Secret"}, MERGE_PATCH),
     ("PATCH", "/apis/sample.example.com/v1/namespaces/sample/things/sample" + DRY, {}, STRATEGIC_PATCH), ("PATCH", "~/configmaps/new" + DRY, NEW, APPLY_PATCH),
     *[("PATCH", CM + DRY + "&fieldManager=b", {**NEW, "metadata": {"name": "sample", **meta}, **rest}, APPLY_PATCH) for meta, rest in list[Any]((

@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
-import yaml  # type: ignore[import]
 from common import ROOT
 from constants_page import CONSTANT, number
+from libraries import yaml
 
 CLASSIFIED = Path(__file__).with_name("classified.yaml")
 # The bounds on single fields are next to their checks.

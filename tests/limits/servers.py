@@ -18,8 +18,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-import yaml  # type: ignore[import]
 from common import PINTLE
+from libraries import yaml
 
 MEMORY_CAP = 1 << 30
 REQUEST_SECONDS = 60

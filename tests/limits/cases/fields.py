@@ -6,9 +6,9 @@ from collections.abc import Callable
 from datetime import datetime, timedelta
 from typing import Any
 
-import yaml  # type: ignore[import]
 from common import ROOT
 from inventory import VALIDATION
+from libraries import yaml
 from servers import Response
 from trials import CORE, MERGE_PATCH, Attempt, Object, Trial, case
 
