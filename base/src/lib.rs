@@ -19,6 +19,8 @@ pub mod error;
 pub mod fair;
 pub mod files;
 pub mod go_duration;
+#[doc(hidden)]
+pub mod go_unicode;
 pub mod liveness;
 #[doc(hidden)]
 pub mod memory;

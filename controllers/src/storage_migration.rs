@@ -19,7 +19,7 @@ use pintle_rules::promoted::StorageVersionMigration;
 use serde_json::{Value, json};
 
 use crate::runtime::{
-    Context, Controller, Intake, Kinds, Lead, Outcome, ReconcileError, api, is_not_found, message, path_segment, pods,
+    Context, Controller, Intake, Kinds, Lead, Outcome, ReconcileError, api, is_not_found, message, pods,
 };
 
 /// How long a migration waits for its resource, whose CRD may have been applied together with it.
@@ -159,7 +159,7 @@ async fn rewrite_all(resource: &ApiResource, lead: &Lead) -> Result<Option<Strin
     for (namespace, name) in objects {
         let scoped =
             namespace.map_or_else(|| all.clone(), |at| Api::namespaced_with(lead.client.clone(), &at, resource));
-        match scoped.patch(&path_segment(&name), &PatchParams::default(), &Patch::Merge(json!({}))).await {
+        match scoped.patch(&name, &PatchParams::default(), &Patch::Merge(json!({}))).await {
             Err(error) if is_not_found(&error) => (),
             Err(error) if is_final(&error) => return Ok(Some(format!("cannot rewrite {name}: {}", message(&error)))),
             Err(error) => return Err(api(format!("rewrite {name}"))(error)),

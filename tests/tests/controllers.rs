@@ -100,7 +100,10 @@ fn issue(cluster: &Cluster, request: &Value) -> String {
     let at = |offset: u64| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(now + offset);
     let text = |offset: u64| Timestamp::from_second(at(offset).unix_timestamp()).expect("a time").to_string();
     (wanted.params.not_before, wanted.params.not_after) = (at(0), at(3600));
-    let issuer = Issuer::new(CertificateParams::default(), KeyPair::generate().expect("a key"));
+    let issuer = Issuer::new(
+        CertificateParams::default(),
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"),
+    );
     let chain = wanted.signed_by(&issuer).expect("a certificate").pem();
     let issued = json!({"type": "Issued", "status": "True", "reason": "Signed", "lastTransitionTime": text(0)});
     let status = json!({"conditions": [issued], "certificateChain": chain,

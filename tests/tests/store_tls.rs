@@ -20,7 +20,7 @@ struct Authority<'a> {
 
 impl<'a> Authority<'a> {
     fn new(directory: &'a Path) -> Self {
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, "test authority");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -31,7 +31,7 @@ impl<'a> Authority<'a> {
 
     /// Writes `NAME.crt` and `NAME.key`.
     fn issue(&self, name: &str, serial: u64) {
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let mut params = CertificateParams::new(vec!["localhost".to_owned(), "127.0.0.1".to_owned()]).expect("names");
         params.distinguished_name.push(DnType::CommonName, name);
         params.serial_number = Some(SerialNumber::from(serial));
@@ -340,7 +340,7 @@ fn files_that_cannot_be_used_are_refused_at_start_with_their_flag() {
     authority.issue("server", 1);
     authority.issue("other", 2);
     fs::write(home.join("nonsense"), "nonsense").expect("write");
-    let key = KeyPair::generate().expect("a key");
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let mut old = CertificateParams::default();
     old.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     old.not_after = rcgen::date_time_ymd(2020, 1, 1);

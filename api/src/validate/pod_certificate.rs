@@ -233,7 +233,7 @@ mod tests {
 
     #[test]
     fn a_stub_must_be_signed_by_its_key() {
-        let mut der = stub(&KeyPair::generate().expect("key"));
+        let mut der = stub(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key"));
         assert_eq!(verify_stub(&der), Ok(()));
         *der.last_mut().expect("a signature") ^= 1;
         assert_eq!(verify_stub(&der), Err("invalid signature"));
@@ -242,7 +242,10 @@ mod tests {
 
     #[test]
     fn a_certificate_is_issued_once_for_the_requested_key_and_lifetime() {
-        let (key, other) = (KeyPair::generate().expect("key"), KeyPair::generate().expect("key"));
+        let (key, other) = (
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key"),
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key"),
+        );
         let mut params = CertificateParams::default();
         (params.not_before, params.not_after) = (date_time_ymd(2027, 1, 1), date_time_ymd(2027, 1, 2));
         let chain = |key| json!(params.self_signed(key).expect("certificate").pem());

@@ -98,13 +98,17 @@ mod tests {
     fn certificate(is_ca: rcgen::IsCa) -> String {
         let mut params = rcgen::CertificateParams::default();
         params.is_ca = is_ca;
-        params.self_signed(&rcgen::KeyPair::generate().expect("key")).expect("certificate").pem()
+        params
+            .self_signed(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key"))
+            .expect("certificate")
+            .pem()
     }
 
     #[test]
     fn a_bundle_has_only_distinct_ca_certificates() {
         let ca = || certificate(rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained));
-        let (one, key) = (ca(), rcgen::KeyPair::generate().expect("key").serialize_pem());
+        let (one, key) =
+            (ca(), rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key").serialize_pem());
         assert_eq!(anchors(&format!("a comment\n{one}{}", ca())), Ok(()));
         for (bundle, want) in [
             (String::new(), "at least one trust anchor must be provided"),

@@ -4,6 +4,7 @@ use http::HeaderMap;
 use pintle_api::codec::FieldValidation;
 use pintle_api::status::{FieldError, Path, Status};
 use pintle_api::{tree, validate};
+use pintle_base::go_unicode::is_printable;
 use serde_json::{Value, json};
 
 use crate::limits;
@@ -104,12 +105,6 @@ fn default_manager(user: &UserInfo, headers: &HeaderMap) -> String {
         Some(component) if component.starts_with("kube-") => component.to_owned(),
         _ => "unknown".to_owned(),
     }
-}
-
-/// Mirrors Go's `unicode.IsPrint`: true for characters that `escape_debug` leaves alone. The leading letter lets
-/// combining marks pass.
-fn is_printable(character: char) -> bool {
-    matches!(character, '"' | '\'' | '\\') || format!("a{character}").escape_debug().count() == 2
 }
 
 impl DeleteOptions {

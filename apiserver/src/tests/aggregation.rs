@@ -81,14 +81,14 @@ impl Pki {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, "aggregation");
-        let key = KeyPair::generate().expect("key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key");
         let root = params.self_signed(&key).expect("certificate");
         let bundle = STANDARD.encode(root.pem());
         Self { root: root.der().clone(), bundle, issuer: Issuer::new(params, key) }
     }
 
     fn leaf(&self, name: &str) -> (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) {
-        let key = KeyPair::generate().expect("key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key");
         let params = CertificateParams::new([name.to_owned()]).expect("names");
         let leaf = params.signed_by(&key, &self.issuer).expect("certificate");
         (vec![leaf.der().clone()], PrivateKeyDer::Pkcs8(key.serialize_der().into()))

@@ -145,7 +145,7 @@ impl Server {
         request.headers_mut().extend(buffered.headers.clone());
         request.headers_mut().insert(HOST, host);
         if let Some(shown) = &self.target.shown.authorization {
-            let mut shown = HeaderValue::try_from(shown).map_err(|e| Broken::Other(e.to_string()))?;
+            let mut shown = HeaderValue::from_bytes(shown.as_bytes()).map_err(|e| Broken::Other(e.to_string()))?;
             shown.set_sensitive(true);
             request.headers_mut().insert(AUTHORIZATION, shown);
         }

@@ -46,10 +46,10 @@ impl Webhook {
         let mut authority = CertificateParams::default();
         authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         authority.distinguished_name.push(DnType::CommonName, "webhooks");
-        let key = KeyPair::generate().expect("key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key");
         let bundle = authority.self_signed(&key).expect("certificate").pem();
         let issuer = Issuer::new(authority, key);
-        let key = KeyPair::generate().expect("key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key");
         let leaf = params().signed_by(&key, &issuer).expect("certificate");
         Self::serve(leaf, &key, &bundle, respond).await
     }
@@ -203,7 +203,7 @@ async fn server_certificate_must_match_ca_bundle() {
 async fn self_signed_certificate_in_ca_bundle_is_trusted() {
     let mut params = params();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let key = KeyPair::generate().expect("key");
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key");
     let leaf = params.self_signed(&key).expect("certificate");
     let bundle = leaf.pem();
     let webhook = Webhook::serve(leaf, &key, &bundle, by_path).await;

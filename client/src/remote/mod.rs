@@ -295,7 +295,7 @@ pub fn remote(
 }
 
 fn bearer_header(token: &str) -> Result<HeaderValue, StartError> {
-    let mut value = HeaderValue::from_str(&format!("Bearer {token}")).map_err(|_| StartError::Bearer)?;
+    let mut value = HeaderValue::from_bytes(format!("Bearer {token}").as_bytes()).map_err(|_| StartError::Bearer)?;
     value.set_sensitive(true);
     Ok(value)
 }

@@ -27,11 +27,17 @@ impl Authority {
     fn new() -> Self {
         let mut params = CertificateParams::new(Vec::new()).expect("params");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        Self { issuer: CertifiedIssuer::self_signed(params, KeyPair::generate().expect("key")).expect("ca") }
+        Self {
+            issuer: CertifiedIssuer::self_signed(
+                params,
+                KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key"),
+            )
+            .expect("ca"),
+        }
     }
 
     fn server_config(&self) -> Arc<rustls::ServerConfig> {
-        let key = KeyPair::generate().expect("key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key");
         let params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).expect("params");
         let certificate = params.signed_by(&key, &self.issuer).expect("certificate");
         let chain = vec![certificate.der().clone(), CertificateDer::from(self.issuer.der().to_vec())];

@@ -95,7 +95,7 @@ pub async fn post_with_token(
 ) -> Result<(u16, Bytes)> {
     let mut tls = tls.clone();
     tls.alpn_protocols = vec![b"http/1.1".to_vec()];
-    let request = hyper::Request::post(path).header("authorization", format!("Bearer {token}"));
+    let request = hyper::Request::post(path).header("authorization", format!("Bearer {token}").into_bytes());
     exchange(&Arc::new(tls), server, request, Some(json)).await
 }
 

@@ -32,10 +32,7 @@ pub fn settings<T: DeserializeOwned>(text: &str) -> Result<T> {
             None => anyhow!("a setting has {found}"),
         });
     }
-
-    // Releases accept `port: "1"`, which templates often write.
-    let options = serde_saphyr::options! { coerce_quoted_scalars: true, reject_tagged_field_names: false };
-    serde_saphyr::from_str_with_options(text, options).map_err(|error| explained(text, &error))
+    serde_saphyr::from_str(text).map_err(|error| explained(text, &error))
 }
 
 /// Parses `text` as an untyped document.
@@ -203,7 +200,9 @@ fn syntax(complaint: &str, text: &str, line: usize, found: &str) -> String {
         _ if complaint.starts_with("unexpected character") => {
             format!("{found} begins with a special character of YAML; put it in quotes")
         }
-        _ if complaint.contains("quoted scalar") => "a quote before this place is not closed".to_owned(),
+        _ if complaint == "unclosed quote" || complaint.contains("quoted scalar") => {
+            "a quote before this place is not closed".to_owned()
+        }
         _ => complaint.to_owned(),
     }
 }
@@ -245,6 +244,22 @@ mod tests {
 
         assert_eq!(parsed.port, 6443);
         assert!(parsed.on);
+    }
+
+    #[test]
+    fn a_list_may_be_blank_or_null() {
+        for text in ["members:\n", "members: null\n", "members: ~\n"] {
+            let parsed: Settings = settings(text).expect(text);
+
+            assert!(parsed.members.is_empty(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_token_may_be_a_long_number() {
+        let parsed: Settings = settings("token: 123456789012345678901234\n").expect("valid settings");
+
+        assert_eq!(parsed.token, "123456789012345678901234");
     }
 
     #[test]

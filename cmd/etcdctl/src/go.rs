@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use pintle_base::go_duration;
+use pintle_base::go_unicode::is_printable;
 
 /// Parses a numeric flag: decimal, or with the prefix `0x`, `0o` or `0b`.
 ///
@@ -98,16 +99,11 @@ fn escape(c: char, text: &mut String) {
             let letter = named.iter().find(|(known, _)| *known == c).map_or(c, |(_, letter)| *letter);
             text.extend(['\\', letter]);
         }
-        _ if printable(c) => text.push(c),
+        _ if is_printable(c) => text.push(c),
         '\0'..='\x7f' => text.push_str(&format!("\\x{:02x}", u32::from(c))),
         '\u{80}'..='\u{ffff}' => text.push_str(&format!("\\u{:04x}", u32::from(c))),
         _ => text.push_str(&format!("\\U{:08x}", u32::from(c))),
     }
-}
-
-fn printable(c: char) -> bool {
-    // After a letter also combining marks are shown as they are.
-    c == ' ' || c == '\'' || ['a', c].iter().collect::<String>().escape_debug().count() == 2
 }
 
 /// Parses a quoted string, and returns its value and the remaining text. Returns `None` if `text` does not start with

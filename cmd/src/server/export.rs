@@ -92,7 +92,7 @@ impl Destination {
             .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)))
             .collect();
         if let Some(tenant) = &self.tenant {
-            headers.insert("x-scope-orgid", tenant.parse().context("tenant")?);
+            headers.insert("x-scope-orgid", HeaderValue::from_bytes(tenant.as_bytes()).context("tenant")?);
         }
         if let Some(path) = &self.authorization_file {
             authorization(std::fs::read(path)).with_context(|| format!("authorization-file {}", path.display()))?;

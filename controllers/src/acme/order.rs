@@ -15,6 +15,7 @@ use kube::api::{DeleteParams, ObjectMeta, Patch, PatchParams, PostParams};
 use pintle_api::ingress::CHALLENGES;
 use pintle_base::clock;
 use pintle_base::error::Chain;
+use rcgen::{CertificateParams, CertificateSigningRequest, DistinguishedName, KeyPair};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
@@ -22,7 +23,7 @@ use super::Authority;
 use super::https::{Https, RateLimited};
 use super::plan::{self, ISSUER, WantedCertificate};
 use crate::limits;
-use crate::runtime::{ReconcileError, api, delete_same, is_not_found, path_segment, update_with};
+use crate::runtime::{ReconcileError, api, delete_same, is_not_found, update_with};
 
 /// The key of the credentials in the account's Secret.
 const ACCOUNT: &str = "account.json";
@@ -112,7 +113,10 @@ impl<'a> Orderer<'a> {
                 (why, _) => OrderError::Other(why.unwrap_or_else(|| "the authority has refused the order".into())),
             });
         }
-        let key = order.finalize().await?;
+
+        let (csr, key) = signing_request(&wanted.hosts)
+            .map_err(|error| OrderError::Other(format!("create the certificate signing request: {error}")))?;
+        order.finalize_csr(csr.der()).await?;
         Ok((order.poll_certificate(&POLLING).await?, key))
     }
 
@@ -180,7 +184,7 @@ impl<'a> Orderer<'a> {
     ) -> Result<(), OrderError> {
         let (secrets, name) =
             (Api::<Secret>::namespaced(self.client.clone(), &wanted.secret.namespace), &wanted.secret.name);
-        let old = secrets.get_opt(&path_segment(name)).await.map_err(api(format!("read Secret {name}")))?;
+        let old = secrets.get_opt(name).await.map_err(api(format!("read Secret {name}")))?;
         if old.as_ref().is_some_and(|old| plan::issuer(old).is_none()) {
             return Err(OrderError::Other(format!("somebody else has made Secret {name} meanwhile")));
         }
@@ -241,4 +245,12 @@ async fn unproven(order: &mut Order) -> Option<String> {
 
 fn digest(what: &impl ToString) -> String {
     hex::encode(&Sha256::digest(what.to_string())[..8])
+}
+
+/// Returns a CSR and its key in PEM. The library would choose P-384, which makes each TLS handshake slower.
+fn signing_request(hosts: &[String]) -> Result<(CertificateSigningRequest, String), rcgen::Error> {
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+    let mut params = CertificateParams::new(hosts)?;
+    params.distinguished_name = DistinguishedName::new();
+    Ok((params.serialize_request(&key)?, key.serialize_pem()))
 }

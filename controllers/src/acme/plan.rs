@@ -230,7 +230,10 @@ mod tests {
     fn issued(by: Option<&str>) -> Secret {
         let mut wanted = rcgen::CertificateParams::new(["x.test".to_owned()]).expect("names");
         (wanted.not_before, wanted.not_after) = (rcgen::date_time_ymd(1970, 1, 1), rcgen::date_time_ymd(1970, 4, 1));
-        let chain = wanted.self_signed(&rcgen::KeyPair::generate().expect("key")).expect("signed").pem();
+        let chain = wanted
+            .self_signed(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key"))
+            .expect("signed")
+            .pem();
         let metadata = ObjectMeta {
             annotations: by.map(|by| [(ISSUER.to_owned(), by.to_owned())].into()),
             ..ObjectMeta::default()

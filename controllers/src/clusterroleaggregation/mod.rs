@@ -12,7 +12,7 @@ use kube::api::{Patch, PatchParams};
 use pintle_client::{Index, Key, LabelQuery, ObjectEvent, SharedReflector};
 use serde_json::json;
 
-use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, is_not_found, path_segment};
+use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, is_not_found};
 
 const MANAGER: &str = "clusterrole-aggregation-controller";
 /// The index value under which all aggregated roles are listed.
@@ -84,7 +84,7 @@ impl Controller for AggregatedRoles {
         }
         let stored: Api<ClusterRole> = Api::all(lead.client.clone());
         let patch = Patch::Merge(json!({"metadata": {"uid": role.metadata.uid}, "rules": rules}));
-        match stored.patch(&path_segment(&key.name), &PatchParams::apply(MANAGER), &patch).await {
+        match stored.patch(&key.name, &PatchParams::apply(MANAGER), &patch).await {
             Err(error) if !is_not_found(&error) => Err(api(format!("aggregate cluster role {key}"))(error)),
             _ => Ok(Outcome::Done),
         }

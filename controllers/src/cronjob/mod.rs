@@ -20,7 +20,7 @@ use pintle_client::{Index, Key, ObjectEvent, Recorder, SharedReflector};
 
 use crate::runtime::{
     Context, Controller, Deleted, Intake, Lead, Outcome, ReconcileError, Written, api, delete_same, is_already_exists,
-    is_not_found, is_terminating, message, path_segment, pods, update_status,
+    is_not_found, is_terminating, message, pods, update_status,
 };
 use plan::{Next, Note};
 
@@ -66,9 +66,7 @@ impl CronJobs {
             // A status that was restored or migrated may have entries without a name or uid.
             let found = match active.name.as_deref() {
                 None | Some("") => None,
-                Some(name) => {
-                    stored.get_metadata_opt(&path_segment(name)).await.map_err(api("look for an active job"))?
-                }
+                Some(name) => stored.get_metadata_opt(name).await.map_err(api("look for an active job"))?,
             };
             if found.is_none_or(|found| active.uid.is_some() && found.metadata.uid != active.uid) {
                 missing.insert(plan::identity(active).to_owned());

@@ -14,7 +14,7 @@ use kube::{Api, Client};
 use pintle_api::tokens::bootstrap::{NAME_PREFIX, NAMESPACE, SINGLE_USE, USED_BY, USER_PREFIX};
 
 use super::plan::Claim;
-use crate::runtime::{ReconcileError, api, path_segment, update};
+use crate::runtime::{ReconcileError, api, update};
 
 /// Returns the approval message, or `None` if the CSR needs manual approval.
 pub(super) async fn verdict(
@@ -30,7 +30,7 @@ pub(super) async fn verdict(
         return Ok(None);
     }
     let nodes: Api<Node> = Api::all(client.clone());
-    let exists = nodes.get_opt(&path_segment(&claim.node)).await.map_err(api("look for a node"))?.is_some();
+    let exists = nodes.get_opt(&claim.node).await.map_err(api("look for a node"))?.is_some();
     if exists != claim.renewal {
         let why = if exists { "its Node exists: delete that, or approve the request" } else { "its Node is gone" };
         tracing::info!(

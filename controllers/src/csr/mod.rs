@@ -24,7 +24,7 @@ use pintle_client::{Key, SharedReflector};
 use crate::replaceable::Replaceable;
 use crate::runtime::{
     Context, Controller, Intake, Lead, Outcome, ReconcileError, api, delete_same, is_conflict, is_not_found,
-    path_segment, update_subresource,
+    update_subresource,
 };
 use crate::selection::{CSR_APPROVER, CSR_CLEANER, CSR_SIGNER, Selection};
 
@@ -85,8 +85,6 @@ impl Controller for CertificateRequests {
             return deleted.map(|_| Outcome::Done).map_err(api("delete an old certificate request"));
         }
 
-        // A CSR may have any name, such as a user's with a space.
-        let name = path_segment(&key.name);
         let mut updated = (*request).clone();
         let status = updated.status.get_or_insert_default();
         let result = match self.next(&request) {
@@ -96,18 +94,18 @@ impl Controller for CertificateRequests {
                     return Ok(Outcome::After(RECHECK.min(remaining)));
                 };
                 status.conditions.get_or_insert_default().push(condition("Approved", "AutoApproved", why));
-                update_subresource(&stored, &name, "approval", &request, &updated).await.map(drop)
+                update_subresource(&stored, &key.name, "approval", &request, &updated).await.map(drop)
             }
             plan::Next::Sign => {
                 match sign::sign(&self.authority.get(), &request) {
                     Ok(certificate) => status.certificate = Some(ByteString(certificate.into_bytes())),
                     Err(why) => status.conditions.get_or_insert_default().push(failed(&why)),
                 }
-                update_subresource(&stored, &name, "status", &request, &updated).await.map(drop)
+                update_subresource(&stored, &key.name, "status", &request, &updated).await.map(drop)
             }
             plan::Next::Fail(why) => {
                 status.conditions.get_or_insert_default().push(failed(&why));
-                update_subresource(&stored, &name, "status", &request, &updated).await.map(drop)
+                update_subresource(&stored, &key.name, "status", &request, &updated).await.map(drop)
             }
         };
         match result {

@@ -266,7 +266,11 @@ pub mod testing {
         name.push(DnType::OrganizationName, organization);
         name.push(DnType::CommonName, common_name);
         params.distinguished_name = name;
-        let pem = params.serialize_request(&KeyPair::generate().expect("key")).expect("csr").pem().expect("pem");
+        let pem = params
+            .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key"))
+            .expect("csr")
+            .pem()
+            .expect("pem");
         let mut request = CertificateSigningRequest::default();
         request.metadata.name = Some("csr-1".to_owned());
         request.spec.request = ByteString(pem.into_bytes());

@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     fn authority() -> Authority {
-        let key = KeyPair::generate().expect("key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key");
         let mut ca = CertificateParams::default();
         ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let certificate = ca.self_signed(&key).expect("ca");

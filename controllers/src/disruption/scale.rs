@@ -17,7 +17,7 @@ use pintle_client::{Key, SharedReflector};
 use pintle_rules::pod_view::PodView;
 
 use crate::limits;
-use crate::runtime::{Context, Lead, ReconcileError, api, is_not_found, path_segment};
+use crate::runtime::{Context, Lead, ReconcileError, api, is_not_found};
 
 pub(super) struct Scales {
     controllers: SharedReflector<ReplicationController>,
@@ -127,7 +127,7 @@ async fn read_scale(owner: &OwnerReference, namespace: &str, lead: &Lead) -> Res
         return Err(ReconcileError::Invalid(format!("{name} does not implement the scale subresource")));
     }
     let owners: Api<DynamicObject> = Api::namespaced_with(lead.client.clone(), namespace, &resource);
-    match owners.get_scale(&path_segment(&owner.name)).await {
+    match owners.get_scale(&owner.name).await {
         Ok(found) if found.metadata.uid.as_ref() == Some(&owner.uid) => {
             let wanted = found.spec.and_then(|spec| spec.replicas).unwrap_or(0);
             Ok(Some((owner.uid.clone(), wanted)))

@@ -58,7 +58,7 @@ fn in_version_of(owner: &OwnerReference, resource: &Resource) -> Resource {
 
 /// Reads an object. Returns `None` if it is proven to be gone; any other 404 is an error.
 pub(super) async fn read(objects: &Api<Metadata>, name: &str, uid: &str) -> Result<Option<Metadata>, kube::Error> {
-    match objects.get(&path_segment(name)).await {
+    match objects.get(name).await {
         Ok(object) if object.uid().as_deref() == Some(uid) => Ok(Some(object)),
         Ok(_) => Ok(None),
         Err(error) if proves_absence(&error, name) => Ok(None),

@@ -42,7 +42,7 @@ use tokio::sync::{Notify, mpsc, watch};
 
 pub use crate::compat::run_garbage_collector as run;
 use crate::limits;
-use crate::runtime::{Kinds, Lead, ReconcileError, api, is_conflict, path_segment};
+use crate::runtime::{Kinds, Lead, ReconcileError, api, is_conflict};
 pub use departures::Departures;
 use graph::{Graph, Node, Verdict};
 use kinds::{Resource, Table, WatchEvent, Watches};
@@ -406,7 +406,7 @@ impl Collector {
                 preconditions: Some(preconditions),
                 ..DeleteParams::default()
             };
-            match objects.delete(&path_segment(&node.name), &params).await {
+            match objects.delete(&node.name, &params).await {
                 Err(error) if is_conflict(&error) => (),
                 Err(error) if proves_absence(&error, &node.name) => {
                     self.gone(uid);
@@ -503,7 +503,7 @@ impl Collector {
         let mut metadata = change(&object);
         metadata["resourceVersion"] = json!(object.metadata.resource_version);
         let patch = json!({"metadata": metadata});
-        match objects.patch(&path_segment(&node.name), &PatchParams::default(), &Patch::Merge(patch)).await {
+        match objects.patch(&node.name, &PatchParams::default(), &Patch::Merge(patch)).await {
             Err(error) if !proves_absence(&error, &node.name) => Err(api(what)(error)),
             _ => Ok(()),
         }

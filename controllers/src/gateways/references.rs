@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn private_key_may_follow_ec_parameters_in_pem() {
         let parameters = "-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n";
-        let key = rcgen::KeyPair::generate().expect("key").serialize_pem();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key").serialize_pem();
         let has_key = |pem: String| has_block(pem.as_bytes(), "PRIVATE KEY");
         assert_eq!(
             [format!("{parameters}{key}"), parameters.to_owned(), String::new()].map(has_key),

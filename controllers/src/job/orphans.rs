@@ -12,7 +12,7 @@ use pintle_rules::pod_view::PodView;
 use super::facts::{end_of, is_managed_elsewhere, is_tracked, uid};
 use super::work;
 use crate::limits;
-use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, owner_of, path_segment};
+use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, owner_of};
 
 pub struct Orphans {
     jobs: SharedReflector<Job>,
@@ -37,7 +37,7 @@ impl Orphans {
         }
 
         let stored: Api<Job> = Api::namespaced(lead.client.clone(), &key.namespace);
-        let job = stored.get_metadata_opt(&path_segment(&owner.name)).await.map_err(api("look for a pod's job"))?;
+        let job = stored.get_metadata_opt(&owner.name).await.map_err(api("look for a pod's job"))?;
         Ok(job.is_some_and(|job| uid(&job.metadata) == owner.uid))
     }
 }

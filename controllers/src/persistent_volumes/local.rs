@@ -379,9 +379,7 @@ impl Remover {
         let node = claims::annotation(&volume.metadata, claims::LOCAL_NODE).unwrap_or_default();
         let nodes: Api<Node> = Api::all(lead.client.clone());
         // With its node the directory is gone, too.
-        if node.is_empty()
-            || nodes.get_metadata_opt(&path_segment(node)).await.map_err(api(format!("read node {node}")))?.is_none()
-        {
+        if node.is_empty() || nodes.get_metadata_opt(node).await.map_err(api(format!("read node {node}")))?.is_none() {
             return Ok(());
         }
 

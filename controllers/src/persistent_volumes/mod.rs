@@ -30,7 +30,7 @@ use serde_json::{Value, json};
 
 use self::plan::{ClaimStep, PendingEvent, Scene, VolumeStep};
 use crate::limits;
-use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, path_segment, pods};
+use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, pods};
 
 const COMPONENT: &str = "persistentvolume-controller";
 /// Annotation of an expanded PV whose file system has not grown yet.
@@ -328,8 +328,8 @@ async fn read_claim(volume: &PersistentVolume, lead: &Lead) -> Result<Option<Per
         return Err(ReconcileError::Invalid(text.to_owned()));
     }
 
-    let stored: Api<PersistentVolumeClaim> = Api::namespaced(lead.client.clone(), &path_segment(namespace));
-    let found = stored.get_opt(&path_segment(name)).await.map_err(api(format!("read claim {namespace}/{name}")))?;
+    let stored: Api<PersistentVolumeClaim> = Api::namespaced(lead.client.clone(), namespace);
+    let found = stored.get_opt(name).await.map_err(api(format!("read claim {namespace}/{name}")))?;
     Ok(found.filter(|claim| claim.metadata.uid == claim_ref.uid))
 }
 

@@ -28,9 +28,7 @@ use pintle_rules::pod_view::PodView;
 use serde_json::json;
 
 use crate::limits;
-use crate::runtime::{
-    Context, Lead, ReconcileError, api, delete_same, is_conflict, is_not_found, isolate, path_segment,
-};
+use crate::runtime::{Context, Lead, ReconcileError, api, delete_same, is_conflict, is_not_found, isolate};
 use plan::Quarantine;
 
 /// The message of the `DisruptionTarget` condition of a pod whose node is gone.
@@ -124,7 +122,7 @@ impl PodGc {
         let nodes: Api<Node> = Api::all(lead.client.clone());
         let mut gone = BTreeSet::new();
         for name in quarantine.step(&missing, now) {
-            match nodes.get_metadata_opt(&path_segment(&name)).await {
+            match nodes.get_metadata_opt(&name).await {
                 Ok(None) => drop(gone.insert(name)),
                 Ok(Some(_)) => (),
                 Err(error) => {

@@ -7,7 +7,7 @@ use kube::api::{ApiResource, DynamicObject, GroupVersionKind, PostParams};
 use kube::error::DiscoveryError;
 
 use crate::limits;
-use crate::runtime::{is_conflict, message, path_segment};
+use crate::runtime::{is_conflict, message};
 
 /// An object and its scale, as last read.
 pub struct Target {
@@ -29,7 +29,7 @@ impl Target {
     ) -> Result<Self, String> {
         let resource = resource_of(client, reference).await?;
         let objects: Api<DynamicObject> = Api::namespaced_with(client.clone(), namespace, &resource);
-        let name = path_segment(&reference.name);
+        let name = reference.name.clone();
         let scale = objects.get_scale(&name).await.map_err(|error| message(&error))?;
         Ok(Self { objects, name, scale })
     }

@@ -23,7 +23,7 @@ use serde_json::json;
 
 use crate::runtime::{
     Context, Controller, Intake, Lead, Outcome, ReconcileError, api, delete_same, is_already_exists, is_not_found,
-    is_terminating, path_segment, remove_finalizer,
+    is_terminating, remove_finalizer,
 };
 
 /// Names that are tried for one claim. A second one is needed only if somebody else has taken the first.
@@ -80,7 +80,7 @@ impl Templates {
         let read = async |name: &str| match self.claims.get(&Key::new(namespace, name)) {
             Some(known) => Ok(Some(known)),
             None => {
-                let found = stored.get_opt(&path_segment(name)).await;
+                let found = stored.get_opt(name).await;
                 found.map(|claim| claim.map(Arc::new)).map_err(api(format!("read claim {name}")))
             }
         };
@@ -209,7 +209,7 @@ impl Controller for Reservations {
                 _ if !plan::is_pod(consumer) => true,
                 Some(pod) if is_same(&pod) => !plan::will_not_run(&pod),
                 _ => {
-                    let pod = pods.get_opt(&path_segment(&consumer.name)).await;
+                    let pod = pods.get_opt(&consumer.name).await;
                     let pod = pod.map_err(api(format!("read a pod of claim {key}")))?;
                     let stays = pod.is_some_and(|pod| is_same(&pod) && !plan::will_not_run(&pod));
                     if stays {

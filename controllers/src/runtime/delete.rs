@@ -31,7 +31,7 @@ where
 {
     let same = Preconditions { uid: meta.uid.clone(), resource_version: None };
     let how = DeleteParams { preconditions: Some(same), ..how };
-    match stored.delete(&path_segment(meta.name.as_deref().unwrap_or_default()), &how).await {
+    match stored.delete(meta.name.as_deref().unwrap_or_default(), &how).await {
         Ok(response) => {
             let held = response.left().is_some_and(|object| object.meta().deletion_timestamp.is_some());
             Ok(if held { Deleted::Marked } else { Deleted::Gone })
@@ -42,7 +42,7 @@ where
     }
 }
 
-/// Escapes a name for a URL, which the client does not do. The names of roles, for example, may contain `?` and `#`.
+/// Escapes a part of a URL that is built by hand. Not for the names that `Api` takes, which it escapes itself.
 pub(crate) fn path_segment(name: &str) -> String {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b':');
     utf8_percent_encode(name, ESCAPED).to_string()

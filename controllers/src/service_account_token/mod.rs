@@ -23,8 +23,7 @@ use pintle_client::{Index, Key, SharedReflector};
 
 use crate::replaceable::Replaceable;
 use crate::runtime::{
-    Context, Controller, Intake, Lead, Outcome, ReconcileError, api, delete_same, is_conflict, is_not_found,
-    path_segment, update,
+    Context, Controller, Intake, Lead, Outcome, ReconcileError, api, delete_same, is_conflict, is_not_found, update,
 };
 use references::DanglingReferences;
 
@@ -128,8 +127,7 @@ impl ServiceAccountTokens {
             return Ok(Some(account));
         }
         let stored: Api<ServiceAccount> = Api::namespaced(lead.client.clone(), &key.namespace);
-        let found =
-            stored.get_opt(&path_segment(&key.name)).await.map_err(api("look for the service account of a token"))?;
+        let found = stored.get_opt(&key.name).await.map_err(api("look for the service account of a token"))?;
         Ok(found.map(Arc::new))
     }
 

@@ -36,7 +36,7 @@ impl World {
                 Ok::<_, tower::BoxError>(http::Response::builder().status(code).body(response.to_string())?)
             }
         });
-        let pem = rcgen::KeyPair::generate().expect("key").serialize_pem();
+        let pem = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key").serialize_pem();
         let keys = Keys::from_pem(&pem, &[]).expect("keys");
         let (secrets, accounts) = (SharedReflector::detached(), SharedReflector::detached());
         let controller = ServiceAccountTokens::over(secrets, accounts, keys, "CA".to_owned());

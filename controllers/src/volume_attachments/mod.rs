@@ -39,7 +39,7 @@ use crate::limits;
 use crate::node_lifecycle::countdowns::{Countdowns, Progress};
 use crate::runtime::{
     Context, Controller, Intake, Lead, Outcome, ReconcileError, api, delete_same, is_already_exists, is_not_found,
-    message, path_segment,
+    message,
 };
 
 const CHECKPOINT: &str = "pintle.io/detach-timers";
@@ -369,7 +369,7 @@ async fn write_checkpoint(holder: &VolumeAttachment, checkpoint: Value, lead: &L
 
 async fn read_node(name: &str, lead: &Lead) -> Result<Option<Node>, ReconcileError> {
     let nodes: Api<Lenient<Node>> = Api::all(lead.client.clone());
-    let found = nodes.get_opt(&path_segment(name)).await.map_err(api(format!("read node {name}")))?;
+    let found = nodes.get_opt(name).await.map_err(api(format!("read node {name}")))?;
     Ok(found.map(|Lenient(node)| node))
 }
 

@@ -28,7 +28,7 @@ pub(crate) fn certified(
 /// A message if generation fails.
 pub fn own(hosts: Vec<String>, common_name: &str) -> Result<Arc<CertifiedKey>, String> {
     let make = || {
-        let key = rcgen::KeyPair::generate()?;
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = rcgen::CertificateParams::new(hosts)?;
         params.distinguished_name.push(rcgen::DnType::CommonName, common_name);
         params.self_signed(&key).map(|certificate| (certificate, key))

@@ -225,7 +225,7 @@ pub mod testing {
 
     /// A self-signed identity for `user`, valid from 2000 until the given year.
     pub fn made(user: &str, until: i32) -> Identity {
-        let key = KeyPair::generate().expect("key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key");
         let mut params = CertificateParams::new(Vec::new()).expect("params");
         params.distinguished_name.push(DnType::CommonName, user);
         params.not_before = rcgen::date_time_ymd(2000, 1, 1);

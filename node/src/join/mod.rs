@@ -229,7 +229,7 @@ enum Given {
 
 /// Generates a key and has it signed through a CSR. Returns (certificate, key), both PEM.
 async fn certificate(client: &kube::Client, node_name: &str) -> Result<(Vec<u8>, String), JoinError> {
-    let key = KeyPair::generate().map_err(JoinError::Key)?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(JoinError::Key)?;
     let mut params = CertificateParams::new(Vec::new()).map_err(JoinError::Key)?;
     let mut name = DistinguishedName::new();
     name.push(DnType::OrganizationName, "system:nodes");

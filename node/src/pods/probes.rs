@@ -391,7 +391,7 @@ async fn get_once(
     for header in
         headers.iter().filter(|header| !(header.value.is_empty() && header.name.eq_ignore_ascii_case("accept")))
     {
-        request = request.header(&header.name, &header.value);
+        request = request.header(&header.name, header.value.as_bytes());
     }
     let request = request.body(Empty::<Bytes>::new()).map_err(|error| failed(&error))?;
     if https {
@@ -594,6 +594,8 @@ mod tests {
         for want in ["get /up http/1.1\r\n", "\r\nx-probe: 1\r\n", "\r\naccept: */*\r\n"] {
             assert!(request.contains(want), "{request}");
         }
+        let request = sent("httpGet", get("X-Probe", "café"), "", "\r\n\r\n").await;
+        assert!(request.contains("\r\nx-probe: café\r\n"), "{request}");
         let request = sent("httpGet", get("Accept", ""), "", "\r\n\r\n").await;
         assert!(request.starts_with("get ") && !request.contains("accept"), "{request}");
         let hello = sent("httpGet", json!({ "scheme": "HTTPS" }), "127.0.0.1", "\x03").await;

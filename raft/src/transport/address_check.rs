@@ -157,7 +157,7 @@ mod tests {
             _ => Err(io::Error::other("no such name")),
         });
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let certificate = rcgen::CertificateParams::new(names).unwrap().self_signed(&key).unwrap();
         let members = ["127.0.0.2:2380,[::1]:2380".to_owned(), "m1.store.test:2380".to_owned()];
         verify(certificate.der(), from, &members, &resolver).await.is_ok()

@@ -21,7 +21,7 @@ impl Authority {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, "test");
-        let key = KeyPair::generate().expect("key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key");
         let certificate = params.self_signed(&key).expect("certificate").der().clone();
         Self { issuer: Issuer::new(params, key), certificate }
     }
@@ -33,7 +33,7 @@ impl Authority {
         params.distinguished_name.push(DnType::CommonName, common_name);
         params.subject_alt_names = vec![SanType::IpAddress(IpAddr::V4(Ipv4Addr::LOCALHOST))];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let key = KeyPair::generate().expect("key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key");
         let chain = vec![params.signed_by(&key, &self.issuer).expect("certificate").der().clone()];
         let key = || PrivateKeyDer::try_from(key.serialize_der()).expect("key");
         let mut roots = RootCertStore::empty();

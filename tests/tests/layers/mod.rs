@@ -124,6 +124,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "pintle-api",
             "pintle-proto",
             "pintle-netlink",
+            "pintle-wire",
             "pintle-base",
         ],
     ),
@@ -170,7 +171,10 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
     // These two use a server only as a process, so that a change to its crates does not recompile them.
     ("pintle-harness", &["pintle-client", "pintle-proto", "pintle-base"]),
-    ("pintle-tests", &["pintle-harness", "pintle-client", "pintle-backup", "pintle-proto", "pintle-base"]),
+    (
+        "pintle-tests",
+        &["pintle-harness", "pintle-client", "pintle-backup", "pintle-proto", "pintle-wire", "pintle-base"],
+    ),
     (
         "pintle-jepsen",
         &[

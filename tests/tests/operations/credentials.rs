@@ -136,8 +136,11 @@ fn rules_for_all_urls_and_all_reads_yield_no_keys_and_no_other_identity() {
 fn expired(servers: &Servers, user: &str, group: &str) -> (String, String) {
     let ca_key = KeyPair::from_pem(&servers.read("a/pki/ca.key")).expect("ca.key");
     let issuer = Issuer::from_ca_cert_pem(&servers.read("a/pki/ca.crt"), ca_key).expect("ca.crt");
-    let (mut params, key, year) =
-        (CertificateParams::default(), KeyPair::generate().expect("key"), Duration::from_secs(365 * 86_400));
+    let (mut params, key, year) = (
+        CertificateParams::default(),
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key"),
+        Duration::from_secs(365 * 86_400),
+    );
     params.distinguished_name.push(DnType::OrganizationName, group);
     params.distinguished_name.push(DnType::CommonName, user);
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];

@@ -36,8 +36,12 @@ impl<'a> Seaweed<'a> {
         let mut authority = CertificateParams::default();
         authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         authority.distinguished_name.push(DnType::CommonName, "S3 test CA");
-        let authority = CertifiedIssuer::self_signed(authority, KeyPair::generate().expect("a key")).expect("a CA");
-        let key = KeyPair::generate().expect("a key");
+        let authority = CertifiedIssuer::self_signed(
+            authority,
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"),
+        )
+        .expect("a CA");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let names = CertificateParams::new(["127.0.0.1".to_owned(), PROXIED_HOST.to_owned()]).expect("names");
         let certificate = names.signed_by(&key, &authority).expect("a certificate");
 

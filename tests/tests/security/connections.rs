@@ -30,7 +30,7 @@ impl Credential {
         let ca_key = KeyPair::from_pem(&servers.read("a/pki/ca.key")).expect("ca.key");
         let issuer = Issuer::from_ca_cert_pem(&servers.read("a/pki/ca.crt"), ca_key).expect("ca.crt");
 
-        let key = KeyPair::generate().expect("key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key");
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::OrganizationName, group);
         params.distinguished_name.push(DnType::CommonName, user);

@@ -122,7 +122,11 @@ fn node_csr(node: &str) -> String {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::OrganizationName, "system:nodes");
     params.distinguished_name.push(DnType::CommonName, format!("system:node:{node}"));
-    let request = params.serialize_request(&KeyPair::generate().expect("key")).expect("CSR").pem().expect("PEM");
+    let request = params
+        .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key"))
+        .expect("CSR")
+        .pem()
+        .expect("PEM");
 
     let spec = json!({
         "request": BASE64_STANDARD.encode(request),

@@ -531,7 +531,7 @@ impl Record {
 
             state.client.describe(&mut state.event);
             state.event.response_status.get_or_insert_with(|| event::plain_status(code));
-            if let Ok(id) = HeaderValue::from_str(&state.event.id) {
+            if let Ok(id) = HeaderValue::from_bytes(state.event.id.as_bytes()) {
                 response.headers_mut().insert(AUDIT_ID, id);
             }
             (state.event.level, state.nobody)

@@ -201,7 +201,7 @@ mod tests {
         params.distinguished_name.push(rcgen::DnType::OrganizationName, "system:nodes");
         params.not_before = rcgen::date_time_ymd(2024, 1, 1);
         params.not_after = rcgen::date_time_ymd(2034, 1, 1);
-        let key = rcgen::KeyPair::generate().expect("key");
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key");
         let certificate = params.self_signed(&key).expect("certificate");
         PeerCerts { chain: [certificate.der().clone()].into(), trusted: true }
     }
@@ -218,7 +218,9 @@ mod tests {
         let mut params = rcgen::CertificateParams::default();
         params.distinguished_name.push(rcgen::DnType::CommonName, "first");
         params.distinguished_name.push(rcgen::DnType::CustomDnType(vec![2, 5, 4, 3]), "last");
-        let signed = params.self_signed(&rcgen::KeyPair::generate().expect("key")).expect("certificate");
+        let signed = params
+            .self_signed(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key"))
+            .expect("certificate");
         let certs = PeerCerts { chain: [signed.der().clone()].into(), trusted: true };
         let found = subject(&certs).expect("named").expect("readable");
         assert_eq!(found.user.name, "last");

@@ -258,7 +258,7 @@ pub(crate) mod tests {
 
     /// A fresh P-256 key as PEM.
     pub(crate) fn fresh_pem() -> String {
-        rcgen::KeyPair::generate().expect("key").serialize_pem()
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key").serialize_pem()
     }
 
     pub(crate) fn issuer() -> Issuer {

@@ -73,7 +73,7 @@ impl Pki {
     fn new() -> Self {
         let mut params = rcgen::CertificateParams::default();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        let key = rcgen::KeyPair::generate().expect("key");
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key");
         let root = params.self_signed(&key).expect("root").der().clone();
         Self { issuer: rcgen::Issuer::new(params, key), root }
     }
@@ -83,7 +83,7 @@ impl Pki {
         params.distinguished_name = rcgen::DistinguishedName::new();
         params.distinguished_name.push(rcgen::DnType::CommonName, name);
         params.distinguished_name.push(rcgen::DnType::OrganizationName, group);
-        let key = rcgen::KeyPair::generate().expect("key");
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key");
         let certificate = params.signed_by(&key, &self.issuer).expect("leaf").der().clone();
         (certificate, PrivateKeyDer::Pkcs8(key.serialize_der().into()))
     }

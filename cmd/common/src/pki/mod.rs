@@ -102,10 +102,13 @@ impl Authority {
 
     fn create(directory: &Path, params: &CertificateParams) -> Result<()> {
         fs::create_dir_all(directory).with_context(|| format!("create {}", directory.display()))?;
-        let key = KeyPair::generate().context("generate the authority's key")?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).context("generate the authority's key")?;
         let certificate = params.self_signed(&key).context("sign the authority's certificate")?;
         write_private(&directory.join("ca.key"), &key.serialize_pem())?;
-        write_private(&directory.join("sa.key"), &KeyPair::generate()?.serialize_pem())?;
+        write_private(
+            &directory.join("sa.key"),
+            &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem(),
+        )?;
         // Last, so that a directory with a certificate is complete.
         pintle_base::durable::replace(&directory.join("ca.crt"), certificate.pem().as_bytes()).context("write ca.crt")
     }
@@ -149,7 +152,7 @@ impl Authority {
             // The library keeps one value per attribute, so a second group would silently replace the first.
             bail!("a certificate names one group, not {}", subject.organizations.len());
         }
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = CertificateParams::default();
         params.distinguished_name = name(subject.common_name, subject.organizations);
         params.subject_alt_names = subject.names.iter().map(|name| san(name)).collect::<Result<_>>()?;
@@ -327,7 +330,7 @@ pub(crate) fn share_key(one: &str, other: &str) -> Result<bool> {
 
 /// Creates a self-signed server certificate.
 pub fn self_signed(organization: &str, names: &[String], lifetime: Duration) -> Result<Leaf> {
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::OrganizationName, organization);
@@ -482,7 +485,7 @@ mod tests {
             Keys::from_pem(&authority.service_account_key, &authority.service_account_public_keys()).expect("keys")
         };
         let old = keys(&authority).sign(&"claims").expect("signed");
-        let new_key = KeyPair::generate().expect("key").serialize_pem();
+        let new_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key").serialize_pem();
         let unusable = KeyPair::generate_for(&rcgen::PKCS_ED25519).expect("key").serialize_pem();
         authority.service_account_key = format!("{new_key}{unusable}{}", authority.service_account_key);
         assert_eq!(keys(&authority).verify::<String>(&old).as_deref(), Ok("claims"));

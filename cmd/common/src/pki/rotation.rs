@@ -51,7 +51,9 @@ impl NewKey {
     pub fn generate(kind: KeyKind, current: &Authority) -> Result<Self> {
         match kind {
             KeyKind::Ca => Self::generate_ca(current),
-            KeyKind::ServiceAccountKey => Ok(Self::ServiceAccount(KeyPair::generate()?.serialize_pem())),
+            KeyKind::ServiceAccountKey => {
+                Ok(Self::ServiceAccount(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem()))
+            }
             KeyKind::EncryptionKey => {
                 let secret = ring::rand::generate(&ring::rand::SystemRandom::new());
                 Ok(Self::Encryption(RotatedKey::new(secret.map_err(|_| anyhow!("no random numbers"))?.expose())))
@@ -66,7 +68,7 @@ impl NewKey {
         if parsed.basic_constraints()?.is_some_and(|it| it.value.path_len_constraint == Some(0)) {
             bail!("ca.crt has pathlen:0, so it cannot sign its successor; first renew it without that constraint");
         }
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         // Verifiers look an issuer up by its name, so no two CAs share one.
         let mut params = ca_params(&key_id(&key.serialize_pem())?[..12]);
         let certificate = params.self_signed(&key)?.pem();

@@ -40,5 +40,6 @@ pub fn set_cookie(affinity: &CookieAffinity, route: &Route, value: &str, is_tls:
         (affinity.secure || is_tls).then(|| "; Secure".to_owned()),
     ];
     let attributes: String = attributes.into_iter().flatten().collect();
-    format!("{}={value}; Path={path}; HttpOnly{attributes}", affinity.name).try_into().ok()
+    let cookie = format!("{}={value}; Path={path}; HttpOnly{attributes}", affinity.name);
+    HeaderValue::from_bytes(cookie.as_bytes()).ok()
 }

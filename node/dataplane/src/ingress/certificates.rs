@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     fn secret(names: &[&str]) -> BTreeMap<String, String> {
-        let key = rcgen::KeyPair::generate().expect("key");
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key");
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let certificate = rcgen::CertificateParams::new(names).expect("params").self_signed(&key).expect("signed");
         [("tls.crt".to_owned(), certificate.pem()), ("tls.key".to_owned(), key.serialize_pem())].into()

@@ -37,7 +37,10 @@ impl Headers {
         let name = |name: &String| {
             name.parse::<HeaderName>().ok().filter(|name| !HOPS.contains(name) && name != header::CONTENT_LENGTH)
         };
-        let pair = |header: &api::Header| Some((name(&header.name)?, header.value.parse().ok()?));
+        let pair = |header: &api::Header| {
+            let value = HeaderValue::from_bytes(header.value.as_bytes()).ok()?;
+            Some((name(&header.name)?, value))
+        };
         self.set.extend(spec.set.iter().filter_map(pair));
         self.add.extend(spec.add.iter().filter_map(pair));
         self.remove.extend(spec.remove.iter().filter_map(name));
@@ -139,6 +142,19 @@ mod tests {
     fn head<'r>(path: &'r str, is_tls: bool, headers: &'r HeaderMap) -> RequestHead<'r> {
         let (host, method) = ("a.org", &Method::GET);
         RequestHead { host, server_name: None, is_tls, path, query: "q=1", method, headers }
+    }
+
+    #[test]
+    fn utf8_value_replaces_the_clients_header() {
+        let spec = serde_json::from_value(json!({ "set": [{ "name": "team", "value": "café" }] })).expect("changes");
+        let mut changes = Headers::default();
+        changes.take(&spec);
+        let mut headers = HeaderMap::new();
+        headers.insert("team", HeaderValue::from_static("other"));
+
+        changes.apply(&mut headers);
+
+        assert_eq!(headers["team"].as_bytes(), "café".as_bytes());
     }
 
     #[test]

@@ -104,7 +104,8 @@ pub fn prepare_request(headers: &mut HeaderMap, arrival: &Arrival<'_>) {
 
 /// Replaces all values of a header. If `value` is not valid in a header, the header is only removed.
 pub fn set(headers: &mut HeaderMap, name: &'static str, value: &str) {
-    match HeaderValue::from_str(value) {
+    // `from_str` rejects UTF-8, which a URL or a realm may have.
+    match HeaderValue::from_bytes(value.as_bytes()) {
         Ok(value) => headers.insert(HeaderName::from_static(name), value),
         Err(_) => headers.remove(name),
     };
@@ -134,6 +135,17 @@ mod tests {
 
     fn headers(pairs: &[(&'static str, &'static str)]) -> HeaderMap {
         pairs.iter().map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value))).collect()
+    }
+
+    #[test]
+    fn a_header_is_set_to_utf8_and_removed_for_a_line_break() {
+        let mut headers = HeaderMap::new();
+
+        set(&mut headers, "x-original-uri", "/café");
+        assert_eq!(headers["x-original-uri"].as_bytes(), "/café".as_bytes());
+
+        set(&mut headers, "x-original-uri", "/a\r\nb: c");
+        assert!(headers.is_empty());
     }
 
     #[test]

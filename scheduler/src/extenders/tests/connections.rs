@@ -91,11 +91,11 @@ fn authority(name: &str, until: i32) -> Authority {
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.distinguished_name.push(DnType::CommonName, name);
     params.not_after = rcgen::date_time_ymd(until, 1, 1);
-    CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+    CertifiedIssuer::self_signed(params, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()).unwrap()
 }
 
 fn issue(authority: &Authority) -> (Certificate, KeyPair) {
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     (CertificateParams::new([NAME.to_owned()]).unwrap().signed_by(&key, authority).unwrap(), key)
 }
 

@@ -103,7 +103,8 @@ mod tests {
         let mut params = rcgen::CertificateParams::default();
         params.distinguished_name.push(rcgen::DnType::CommonName, "first");
         params.distinguished_name.push(rcgen::DnType::CustomDnType(vec![2, 5, 4, 3]), "last");
-        let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+        let certificate =
+            params.self_signed(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()).unwrap();
         for (name, is_peer, is_allowed) in [("first", true, true), ("first", false, false), ("last", false, true)] {
             let allowed = Allowed::CommonNames(vec![name.to_owned()]);
             let rules = Rules { allowed, revoked: Revoked::default(), is_peer };

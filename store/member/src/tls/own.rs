@@ -26,7 +26,7 @@ pub fn load_or_create(directory: &Path, hosts: &[String], years: u32) -> Result<
         }
     }
     data_dir::private_directory(directory)?;
-    let pair = KeyPair::generate().context("make a key")?;
+    let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).context("make a key")?;
     let signed = sign(hosts, years, &pair).context("make a certificate")?;
     for (path, content) in [(&key, pair.serialize_pem()), (&certificate, signed.pem())] {
         durable::replace_private(path, content.as_bytes()).with_context(|| format!("write {}", path.display()))?;

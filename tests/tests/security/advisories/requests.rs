@@ -76,7 +76,7 @@ fn only_the_verified_leaf_certificate_names_the_user(cluster: &Cluster) {
     assert_response(post(cluster, REVIEWS, &json!({})), 201, "username");
     let read = |name: &str| fs::read_to_string(cluster.kubeconfig().with_file_name(name)).expect("read");
 
-    let key = rcgen::KeyPair::generate().expect("key");
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key");
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name.push(rcgen::DnType::CommonName, "marker");
     let self_signed = params.self_signed(&key).expect("certificate").pem();

@@ -147,7 +147,7 @@ fn moved(path: &str, query: Option<&str>) -> Response {
     let query = query.map(|query| format!("?{query}")).unwrap_or_default();
     let mut response = http::Response::new(Body::empty());
     *response.status_mut() = StatusCode::MOVED_PERMANENTLY;
-    if let Ok(location) = HeaderValue::try_from(format!("{path}/{query}")) {
+    if let Ok(location) = HeaderValue::from_bytes(format!("{path}/{query}").as_bytes()) {
         response.headers_mut().insert(LOCATION, location);
     }
     response
@@ -179,7 +179,7 @@ fn outgoing(mut request: Request, prefix: &str, rest: &str, host: &str, is_upgra
     }
     strip_identity(headers);
     for (name, value) in [(FORWARDED_URI, format!("{prefix}{path}")), (HOST, host.to_owned())] {
-        if let Ok(value) = HeaderValue::try_from(value) {
+        if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
             headers.insert(name, value);
         }
     }
@@ -248,7 +248,7 @@ fn incoming(response: http::Response<hyper::body::Incoming>, links: Links) -> Re
     }
     if let Some(location) = headers.get(LOCATION) {
         let location = location.to_str().ok().and_then(|location| links.rewrite(location));
-        if let Some(location) = location.and_then(|location| HeaderValue::try_from(location).ok()) {
+        if let Some(location) = location.and_then(|location| HeaderValue::from_bytes(location.as_bytes()).ok()) {
             headers.insert(LOCATION, location);
         }
         return Ok(streamed(Response::from_parts(parts, Body::new(body))));

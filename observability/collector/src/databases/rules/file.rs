@@ -114,9 +114,7 @@ impl Rule {
 
 /// As in Prometheus, one invalid rule makes the whole file invalid. Expressions are checked when they are evaluated.
 pub(super) fn parse(text: &str) -> Result<Vec<Group>, String> {
-    // Releases accept `limit: "1"`, and a stored file that became invalid would lose all its alerts.
-    let options = serde_saphyr::options! { coerce_quoted_scalars: true, reject_tagged_field_names: false };
-    let file: File = serde_saphyr::from_str_with_options(text, options).map_err(|error| {
+    let file: File = serde_saphyr::from_str(text).map_err(|error| {
         // The lines after the first quote the file.
         format!("{:.300}", error.to_string().lines().next().unwrap_or_default())
     })?;
@@ -142,8 +140,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_may_be_quoted() {
-        let groups = parse("groups: [{name: g, limit: '5'}]").expect("a valid file");
+    fn quoted_limit_and_null_fields_are_accepted() {
+        let groups = parse("groups: [{name: g, limit: '5', labels: null, rules: null}]").expect("a valid file");
 
         assert_eq!(groups[0].limit, 5);
     }
