@@ -101,8 +101,9 @@ def cargo_commands(suites: list[Suite]) -> list[list[str]]:
 
 def check_location(binary: Path) -> None:
     """With a target triple, cargo builds elsewhere, and the tests would start whichever pintle was built before."""
-    above_profile = binary.parents[2]
-    if "-linux-" in above_profile.name and above_profile != Path(os.environ["CARGO_TARGET_DIR"]):
+    target = Path(os.environ["CARGO_TARGET_DIR"])
+    below_target = [directory for directory in binary.parents if not target.is_relative_to(directory)]
+    if any("-linux-" in directory.name for directory in below_target):
         raise UsageError(f"cargo has built {binary}; unset CARGO_BUILD_TARGET and cargo's build.target")
 
 
