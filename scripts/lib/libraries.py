@@ -11,4 +11,4 @@ sys.path.insert(0, sysconfig.get_path("platlib", "venv", {"platbase": str(TOOLS 
 try:
     import yaml
 except ModuleNotFoundError:
-    sys.exit("PyYAML is missing; run: scripts/setup python")
+    sys.exit("PyYAML is missing; run: make setup-python")

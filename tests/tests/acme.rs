@@ -4,6 +4,8 @@
 use std::path::PathBuf;
 use std::process::Command;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use pintle_base::testing::skip;
 use pintle_tests::{Cluster, KillOnDrop, can_run_containers, free_ports, gateways, ran, tool};
 use serde_json::json;
@@ -129,6 +131,12 @@ fn ingresses_and_gateways_get_certificates_that_clients_trust() {
         // Allows for a second order: on a busy machine an agent may get a challenge too late.
         cluster.until(host, 120, || pebble.vouches(host, address));
     }
+
+    println!("step: the key is a P-256 key");
+    let encoded = cluster.fields("secret/web", r".data.tls\.key").remove(0);
+    let pem = String::from_utf8(STANDARD.decode(encoded).expect("base64")).expect("PEM");
+    let key = rcgen::KeyPair::from_pem(&pem).expect("a key");
+    assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
 
     println!("step: those who get none are told why");
     for why in ["port 80 of lost.example.com has to lead to this cluster", "Secret mine was made by somebody else"] {

@@ -28,7 +28,7 @@ fn people_find_their_way_through_the_page() {
         return skip(reason);
     }
     if !has("chromium") || !has("node") || !page.join("node_modules/playwright-core").exists() {
-        skip("needs Chromium and Node.js 26 or newer; `make setup` installs them where it can");
+        skip("needs Chromium, which `make setup` installs, and Node.js 26 or newer, which you install yourself");
         return;
     }
     let cluster = Cluster::named("page");
