@@ -45,6 +45,8 @@ impl Checkout {
         {
             command.env_remove(name);
         }
+        // The tests show what a developer gets. Where this is set, Cargo does not compile incrementally.
+        command.env_remove("CI");
         // In a git hook, these name the developer's own repository.
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("GIT_")) {
             command.env_remove(name);
