@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use pintle_wire::tls::{Presented, client_builder, verify_server_with};
+use pintle_wire::tls::{Presented, verify_server_with};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::CryptoProvider;
@@ -91,7 +91,7 @@ pub fn client_config(ca_pem: &[u8], identity_pem: Option<(&[u8], &[u8])>) -> Res
 pub fn pinned(pin: &CaPin) -> Result<Arc<ClientConfig>, TlsError> {
     let pin = pin.clone();
     let verifier = verify_server_with(move |server, name| verify_pinned(&pin, server, name));
-    Ok(finished(client_builder(verifier).with_no_client_auth()))
+    Ok(finished(builder()?.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth()))
 }
 
 fn builder() -> Result<rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier>, TlsError> {

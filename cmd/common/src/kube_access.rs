@@ -68,7 +68,7 @@ pub fn http_client(config: &Config) -> Result<Client<Connector, Full<Bytes>>> {
 
 /// The TLS settings of `config`, with the current content of its certificate files.
 pub fn tls(config: &Config) -> Result<rustls::ClientConfig> {
-    let builder = pintle_wire::tls::client_config_builder();
+    let builder = pintle_wire::tls::cluster_client_builder();
     let builder = if config.accept_invalid_certs {
         builder.dangerous().with_custom_certificate_verifier(AnyServer::verifier(&pintle_wire::tls::crypto_provider()))
     } else {

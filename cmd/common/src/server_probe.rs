@@ -97,7 +97,9 @@ pub async fn probe(address: &str, connect_timeout: Duration, handshake_timeout: 
 
 /// In TLS 1.3 the client's handshake ends before the server sees that there is no client certificate.
 async fn read_certificates(address: &str, stream: TcpStream) -> io::Result<Vec<CertificateDer<'static>>> {
-    let config = Arc::new(tls::client_builder(tls::accept_any_certificate()).with_no_client_auth());
+    let builder = tls::cluster_client_builder().dangerous();
+    let config = builder.with_custom_certificate_verifier(tls::accept_any_certificate()).with_no_client_auth();
+    let config = Arc::new(config);
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
     let stream = tls::connect(&config, host, stream).await?;
     Ok(stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec())

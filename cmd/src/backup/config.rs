@@ -140,7 +140,7 @@ impl S3Config {
             (None, _) => pki::system_roots("the S3 CA file")?,
         };
         let tls =
-            Arc::new(pintle_wire::tls::client_config_builder().with_root_certificates(roots).with_no_client_auth());
+            Arc::new(pintle_wire::tls::external_client_builder().with_root_certificates(roots).with_no_client_auth());
         let region = self.region.as_deref().unwrap_or(DEFAULT_REGION);
         Ok(Bucket::new(&self.url, self.endpoint.as_deref(), region, credentials, tls)?)
     }

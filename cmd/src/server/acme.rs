@@ -39,7 +39,7 @@ impl Acme {
             }
             None => pki::system_roots("ca-file of acme")?,
         };
-        let tls = pintle_wire::tls::client_config_builder().with_root_certificates(roots).with_no_client_auth();
+        let tls = pintle_wire::tls::external_client_builder().with_root_certificates(roots).with_no_client_auth();
         Ok(Authority { directory, email: self.email.clone(), tls: Arc::new(tls) })
     }
 }

@@ -32,7 +32,7 @@ impl Fixture {
         std::fs::write(credentials.path(), CREDENTIALS).expect("write");
         let keys = Credentials::from_file(CREDENTIALS).expect("valid").following(credentials.path());
         let roots = rustls::RootCertStore::empty();
-        let builder = pintle_wire::tls::client_config_builder();
+        let builder = pintle_wire::tls::external_client_builder();
         let tls = Arc::new(builder.with_root_certificates(roots).with_no_client_auth());
         let bucket = Bucket::new(url, Some(&endpoint), "us-east-1", keys, tls).expect("valid");
         Self { state, bucket, credentials }

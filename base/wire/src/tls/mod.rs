@@ -9,6 +9,7 @@
 //! Invariant: except with [`AnyServer`], the peer proves in the handshake that it holds its certificate's key.
 
 mod bundle;
+mod key_exchange;
 mod subject;
 mod verifiers;
 
@@ -30,22 +31,32 @@ pub use verifiers::{AnyServer, ClientAuth, Presented, accept_any_certificate, ve
 
 /// Internal. The cryptography of every TLS connection.
 #[doc(hidden)]
-#[expect(deprecated, reason = "ring has no post-quantum key exchange, which docs/security/hardening.md states")]
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, which this function adds")]
 pub fn crypto_provider() -> CryptoProvider {
-    rustls::crypto::ring::default_provider()
+    CryptoProvider { kx_groups: key_exchange::GROUPS.to_vec(), ..rustls::crypto::ring::default_provider() }
 }
 
-/// Internal. Starts a client configuration for TLS 1.2 and 1.3.
+/// Internal. Starts a client configuration for pintle's own servers.
 #[doc(hidden)]
-pub fn client_config_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
-    ClientConfig::builder_with_provider(Arc::new(crypto_provider()))
+pub fn cluster_client_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
+    builder_with(crypto_provider())
+}
+
+/// Internal. Starts a client configuration for any other server, such as a webhook or S3.
+#[doc(hidden)]
+pub fn external_client_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
+    builder_with(CryptoProvider { kx_groups: key_exchange::CURVES.to_vec(), ..crypto_provider() })
+}
+
+fn builder_with(provider: CryptoProvider) -> ConfigBuilder<ClientConfig, WantsVerifier> {
+    ClientConfig::builder_with_provider(Arc::new(provider))
         .with_safe_default_protocol_versions()
         .expect("ring supports the default versions")
 }
 
 /// Starts a client configuration for TLS 1.2 and 1.3 that verifies servers with `verifier`.
 pub fn client_builder(verifier: Arc<dyn ServerCertVerifier>) -> ConfigBuilder<ClientConfig, WantsClientCert> {
-    client_config_builder().dangerous().with_custom_certificate_verifier(verifier)
+    external_client_builder().dangerous().with_custom_certificate_verifier(verifier)
 }
 
 /// Runs the client's handshake on `stream`. The server's certificate must be valid for `host`, a name or an IP address.

@@ -256,7 +256,7 @@ impl Authority {
 
     /// TLS for dialling servers of this cluster as `leaf`.
     pub fn client_config(&self, leaf: &Leaf, alpn: &[&str]) -> Result<Arc<rustls::ClientConfig>> {
-        let mut config = pintle_wire::tls::client_config_builder()
+        let mut config = pintle_wire::tls::cluster_client_builder()
             .with_root_certificates(self.roots()?)
             .with_client_auth_cert(self.chain(leaf)?, private_key(&leaf.key)?)
             .context("use the client certificate")?;
