@@ -155,6 +155,25 @@ fn the_patterns_of_an_ingress_are_bounded() {
     assert!(costly.ignored[0].contains("expression too large"), "{:?}", costly.ignored);
 }
 
+#[test]
+fn alternatives_with_a_large_common_prefix_fit_the_limit() {
+    let branches = ["orders", "users/(?P<id>[0-9]+)", "carts(/|$)(.*)", "items"];
+    for prefix in ["/t/[^/]{1,63}", "/t/[a-z0-9-]{1,63}/[a-z]{0,63}", r"/t/\pL+"] {
+        let path = branches.map(|branch| format!("{prefix}/{branch}")).join("|");
+        let read = read_with(&[("use-regex", "true")], &[&path]);
+        assert_eq!(read.ignored, [""; 0]);
+
+        let pattern = &read.patterns[&path];
+        let base = if prefix.contains("{0,63}") { "/T/shop/eu" } else { "/T/shop" };
+        assert_eq!(&pattern.captures(&format!("{base}/users/42")).expect("a match")["id"], "42");
+        assert_eq!(&pattern.captures(&format!("{base}/carts/7")).expect("a match")[3], "7");
+        assert!(!pattern.is_match(&format!("{base}/other")) && !pattern.is_match(&format!("/x{base}/items")));
+    }
+
+    let unrelated = read_with(&[("use-regex", "true")], &["/a[^/]{1,63}|/b[^/]{1,63}|/c[^/]{1,63}"]);
+    assert!(unrelated.ignored[0].contains("expression too large"), "{:?}", unrelated.ignored);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(41), failure_persistence: None, ..ProptestConfig::default() })]
 

@@ -5,6 +5,8 @@
 //! classes; Go supports `\Q...\E`, and bounds repetitions. [`Translator`] rewrites the differences and rejects what Go
 //! rejects. Matching takes linear time in both. Compiling does not, so a pattern is measured first: see [`weight`].
 
+mod prefixes;
+
 use std::fmt::Write as _;
 
 use regex::{Regex, RegexBuilder};
@@ -28,14 +30,31 @@ pub enum PatternError {
 /// # Errors
 /// The pattern is invalid or too large.
 pub fn compile(pattern: &str, size: usize) -> Result<Regex, PatternError> {
-    compile_with_cache(pattern, size, PATTERN_CACHE_BYTES)
+    build(pattern, &translate(pattern)?, size, PATTERN_CACHE_BYTES)
 }
 
-/// As [`compile`], with a smaller cache for the matcher.
-pub(crate) fn compile_with_cache(pattern: &str, size: usize, cache: usize) -> Result<Regex, PatternError> {
+/// As [`compile`], with a smaller cache for the matcher. If the pattern is too large as it is written, its alternatives
+/// share their [`prefixes`].
+pub(crate) fn compile_compact(pattern: &str, size: usize, cache: usize) -> Result<Regex, PatternError> {
+    let translated = translate(pattern)?;
+    let compiled = build(pattern, &translated, size, cache);
+    if matches!(compiled, Err(PatternError::TooLarge(_)))
+        && let Some(compact) = prefixes::share(&translated)
+        && let Ok(regex) = build(pattern, &compact, size, cache)
+    {
+        return Ok(regex);
+    }
+    compiled
+}
+
+fn translate(pattern: &str) -> Result<String, PatternError> {
     let (translated, weight) = Translator::run(pattern).map_err(PatternError::Syntax)?;
     check_weight(weight)?;
-    let mut builder = RegexBuilder::new(&translated);
+    Ok(translated)
+}
+
+fn build(pattern: &str, translated: &str, size: usize, cache: usize) -> Result<Regex, PatternError> {
+    let mut builder = RegexBuilder::new(translated);
     builder.size_limit(size).dfa_size_limit(cache.min(PATTERN_CACHE_BYTES));
     builder.build().map_err(|error| match error {
         regex::Error::CompiledTooBig(_) => PatternError::TooLarge(pattern.to_owned()),
