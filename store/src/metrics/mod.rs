@@ -9,6 +9,7 @@ mod readings;
 mod slow;
 mod tables;
 
+use std::error::Error as _;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -173,7 +174,7 @@ impl Metrics {
 
     /// Records a stream of requests that failed. A client that went away is no failure.
     pub fn stream_broke(&self, api: &str, status: &Status) {
-        if !matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded | Code::Unavailable | Code::Unknown) {
+        if !is_client_gone(status) {
             self.broken_streams.with_label_values(&["receive", api]).inc();
         }
     }
@@ -212,6 +213,17 @@ impl Metrics {
     }
 }
 
+fn is_client_gone(status: &Status) -> bool {
+    if matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded | Code::Unavailable | Code::Unknown) {
+        return true;
+    }
+
+    // Some clients and proxies close a stream by resetting it with NO_ERROR, whose code is `Internal`.
+    let causes = std::iter::successors(status.source(), |&error| error.source());
+    let mut resets = causes.filter_map(|error| error.downcast_ref::<h2::Error>());
+    resets.any(|reset| reset.reason() == Some(h2::Reason::NO_ERROR))
+}
+
 fn registered<T: Collector + Clone + 'static>(registry: &Registry, collector: T) -> prometheus::Result<T> {
     registry.register(Box::new(collector.clone()))?;
     Ok(collector)
@@ -236,4 +248,17 @@ impl Drop for InFlight<'_> {
 /// The start of a measured write.
 pub(crate) fn begin() -> Instant {
     clock::now()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stream_reset_is_a_failure_only_if_it_names_an_error() {
+        let reset = |reason| Status::from_error(Box::new(h2::Error::from(reason)));
+        assert!(is_client_gone(&reset(h2::Reason::NO_ERROR)));
+        assert!(is_client_gone(&reset(h2::Reason::CANCEL)));
+        assert!(!is_client_gone(&reset(h2::Reason::PROTOCOL_ERROR)));
+    }
 }
