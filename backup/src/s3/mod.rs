@@ -8,6 +8,7 @@ mod client;
 mod credentials;
 mod failure;
 mod limits;
+mod listing;
 mod multipart;
 #[cfg(test)]
 mod tests;
@@ -154,7 +155,7 @@ impl Bucket {
             let operation = Operation::List { prefix: &prefix, token: token.as_deref() };
             let document = self.client.call(operation, Bytes::new()).await?.document;
             // The parser's error is left out: it may quote a page that repeats the signed URL.
-            let page = ListObjectsV2::parse_response(&document)
+            let page = ListObjectsV2::parse_response(&listing::normalize(&document))
                 .map_err(|_| incomplete("the response is no listing, or is truncated without a continuation token"))?;
 
             for object in page.contents {

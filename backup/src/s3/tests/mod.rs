@@ -149,12 +149,29 @@ async fn listing_follows_pages_and_decodes_keys() {
 }
 
 #[tokio::test]
+async fn listing_ignores_dates_and_padding() {
+    let dates = ["2009-10-28T22:32:00", "Tue, 13 Mar 2018 17:25:04 GMT", "9999-12-31T23:59:59.000Z", " ", ""];
+    let mut objects = String::new();
+    for (index, date) in dates.iter().enumerate() {
+        objects += &format!("<Contents><Key>{index}</Key><LastModified>{date}</LastModified><Size>7</Size></Contents>");
+    }
+    let s3 = Fixture::at("s3://bucket").await;
+    s3.inject([("list", Fault::Body(mock::listing(&objects) + "\n\0"))]);
+
+    let listed = s3.bucket.list("").await.expect("listed");
+    assert_eq!(listed.iter().map(|entry| entry.name.as_str()).collect::<Vec<_>>(), ["0", "1", "2", "3", "4"]);
+    assert!(listed.iter().all(|entry| entry.size == 7));
+}
+
+#[tokio::test]
 async fn incomplete_listing_is_an_error() {
+    let unclosed_date = "<Contents><LastModified></Contents><Contents><LastModified></LastModified></Contents>";
     let repeated = "<IsTruncated>true</IsTruncated><NextContinuationToken>same</NextContinuationToken>";
     for (page, want) in [
         (mock::listing(repeated), "repeats a page"),
         (mock::listing("<IsTruncated>true</IsTruncated>"), "without a continuation token"),
         (mock::listing("<Contents><Key>prod%2Ffile</Key></Contents>"), "outside the requested prefix"),
+        (mock::listing(unclosed_date), "no listing"),
         ("<html>Log in</html>".to_owned(), "no listing"),
         (String::new(), "no listing"),
     ] {
