@@ -3,17 +3,12 @@
 //! Always holds: a line that cannot be parsed stays in the pipeline, with the label `__error__` where Loki sets it. An
 //! empty value makes no label unless the query requests that.
 
-use std::collections::BTreeMap;
-
 use regex::bytes::Regex;
-use serde_json::value::RawValue;
 
+use super::json::{self, Object};
 use super::limits::DEPTH;
 use super::pipeline::Row;
 use super::words::{split_name, split_where, unquote};
-
-/// Values stay text, so that a number keeps the digits that it was written with.
-type Object<'a> = BTreeMap<String, &'a RawValue>;
 
 pub(super) enum Parser {
     /// Labels with the paths of their values. If there are none, every field outside arrays becomes a label.
@@ -57,12 +52,10 @@ impl Parser {
 
     pub(super) fn extract(&self, line: &str, row: &mut Row<'_>) {
         match self {
-            Self::Json(paths) => match serde_json::from_str::<Object<'_>>(line) {
-                // serde's message would quote a top-level string in full, however long it is.
-                Err(error) if error.is_data() => row.fail("JSONParserErr", "the line is not an object"),
-                Err(error) => row.fail("JSONParserErr", error),
-                Ok(object) if paths.is_empty() => flatten(object, "", 0, row),
-                Ok(object) => {
+            Self::Json(paths) => match json::object(line) {
+                None => row.fail("JSONParserErr", json::why_no_object(line)),
+                Some(object) if paths.is_empty() => flatten(object, "", 0, row),
+                Some(object) => {
                     for (name, path) in paths {
                         add(row, name, &follow(&object, path).map(text_of).unwrap_or_default());
                     }
@@ -130,10 +123,10 @@ fn flatten(object: Object<'_>, prefix: &str, depth: usize, row: &mut Row<'_>) {
         if !row.reserve(prefix.len()) {
             return;
         }
-        match value.get().as_bytes() {
+        match value.as_bytes() {
             [b'{', ..] if depth == DEPTH => row.fail("JSONParserErr", "objects are nested too deeply"),
             [b'{', ..] => {
-                let inner = serde_json::from_str(value.get()).unwrap_or_default();
+                let inner = json::object(value).unwrap_or_default();
                 flatten(inner, &label_name(prefix, &key), depth + 1, row);
             }
             [b'[', ..] | b"null" | b"\"\"" => (),
@@ -165,16 +158,16 @@ fn split_step(text: &str, is_first: bool) -> Option<(Step, &str)> {
     }
 }
 
-fn follow<'a>(object: &Object<'a>, path: &[Step]) -> Option<&'a RawValue> {
+fn follow<'a>(object: &Object<'a>, path: &[Step]) -> Option<&'a str> {
     let [Step::Key(first), below @ ..] = path else { return None };
     below.iter().try_fold(*object.get(first)?, |value, step| match step {
-        Step::Key(key) => serde_json::from_str::<Object<'a>>(value.get()).ok()?.remove(key),
-        Step::Index(index) => serde_json::from_str::<Vec<&RawValue>>(value.get()).ok()?.get(*index).copied(),
+        Step::Key(key) => json::object(value)?.remove(key),
+        Step::Index(index) => json::element(value, *index),
     })
 }
 
-fn text_of(value: &RawValue) -> String {
-    match value.get() {
+fn text_of(value: &str) -> String {
+    match value {
         "null" => String::new(),
         text if text.starts_with('"') => serde_json::from_str(text).unwrap_or_else(|_| text.to_owned()),
         text => text.to_owned(),

@@ -6,6 +6,7 @@
 
 pub(crate) mod buckets;
 mod extract;
+mod json;
 pub(crate) mod limits;
 pub(crate) mod metric;
 pub(crate) mod parse;

@@ -179,6 +179,13 @@ fn json_makes_labels_of_members_or_of_paths() {
 }
 
 #[test]
+fn json_has_no_reserved_key() {
+    let line = r#"{"kind":"error","body":[{"$serde_json::private::RawValue":"1"}]}"#;
+    check_labels(line, "| json", "kind=error");
+    check_labels(line, r#"| json x=`body[0]["$serde_json::private::RawValue"]`"#, "x=1");
+}
+
+#[test]
 fn logfmt_passes_over_what_is_malformed_unless_strict() {
     let line = r#"a=1 m="x \"y\"" bare =z e= k.k=2 a=3"#;
     check_labels(line, "| logfmt", "a=1,k_k=2,m=x \"y\"");
