@@ -6,8 +6,8 @@
 
 use aes::cipher::consts::{U12, U16};
 use aes::cipher::{
-    BlockCipherDecrypt, BlockCipherEncrypt, BlockModeDecrypt, BlockModeEncrypt, BlockSizeUser, InnerIvInit, KeyInit,
-    KeyIvInit, StreamCipher,
+    Array, BlockCipherDecrypt, BlockCipherEncrypt, BlockModeDecrypt, BlockModeEncrypt, BlockSizeUser, InnerIvInit,
+    KeyInit, KeyIvInit, StreamCipher,
 };
 use aes::{Aes128, Aes192, Aes256};
 use aes_gcm::AesGcm;
@@ -82,9 +82,7 @@ where
 
         let mut mode = cbc::Encryptor::inner_iv_init(&self.0, &iv.into());
         let (blocks, _) = out[BLOCK..].as_chunks_mut::<BLOCK>();
-        for block in blocks {
-            mode.encrypt_block(block.into());
-        }
+        mode.encrypt_blocks(Array::cast_slice_from_core_mut(blocks));
         Ok(out)
     }
 
@@ -96,9 +94,8 @@ where
         let mut out = body.to_vec();
         let mut mode = cbc::Decryptor::inner_iv_init(&self.0, iv.into());
         let (blocks, _) = out.as_chunks_mut::<BLOCK>();
-        for block in blocks {
-            mode.decrypt_block(block.into());
-        }
+        // With VAES, a call for each block would take ten times as long.
+        mode.decrypt_blocks(Array::cast_slice_from_core_mut(blocks));
         let last = out.last().copied().unwrap_or(0);
         let size = out.len().checked_sub(usize::from(last)).filter(|_| last > 0);
         let size = size.ok_or("invalid PKCS7 data (empty or not padded)")?;
