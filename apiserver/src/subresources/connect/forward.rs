@@ -208,14 +208,14 @@ fn prepare(mut request: Request, peer: &PeerServer, user: &UserInfo, own_name: &
     *request.uri_mut() = target.parse().map_err(|_| ForwardError::Address(target))?;
     *request.version_mut() = Version::HTTP_11;
     let is_upgrade = request.headers().contains_key(http::header::UPGRADE);
-    let before = request.headers().get(FORWARDED).and_then(|names| names.to_str().ok());
+    let before = request.headers().get(FORWARDED).map(|names| String::from_utf8_lossy(names.as_bytes()));
     let names = before.map_or_else(|| own_name.to_owned(), |before| format!("{before},{own_name}"));
     let headers = request.headers_mut();
     proxied::name_user(headers, user);
     if let Some(impersonator) = audit::impersonating_user(user) {
         proxied::name_impersonator(headers, &impersonator);
     }
-    let value = |text: &str| HeaderValue::try_from(text).unwrap_or(HeaderValue::from_static("server"));
+    let value = |text: &str| HeaderValue::from_bytes(text.as_bytes()).unwrap_or(HeaderValue::from_static("server"));
     headers.insert(HOST, value(&peer.api_addr));
     headers.insert(FORWARDED, value(&names));
     if let Some(host) = host.and_then(|host| HeaderValue::try_from(host).ok()) {
@@ -268,5 +268,9 @@ mod tests {
         assert!(!request.headers().contains_key("authorization"));
         let request = prepare(request, &peer, &user, "s3").expect("prepared");
         assert_eq!((passes(&request), &request.headers()[FORWARDED]), (2, &HeaderValue::from_static("s1,s3")));
+
+        let request = prepare(request, &peer, &user, "süd").expect("prepared");
+        let request = prepare(request, &peer, &user, "s5").expect("prepared");
+        assert_eq!(passes(&request), 4, "a name need not be ASCII");
     }
 }
