@@ -397,7 +397,7 @@ impl References {
         age: Duration,
         on_forbidden: OnForbidden,
     ) -> Result<Option<Arc<Data>>, ReferenceError> {
-        // Both become part of a URL unescaped. No object can have an invalid name, so this is "not found".
+        // The client refuses some invalid names. No object can have one, so this is "not found".
         if !is_name(name) || !(namespace.is_empty() || is_name(namespace)) {
             return Ok(None);
         }
