@@ -31,7 +31,7 @@ def owner_name_cannot_select_a_subresource(trial: Trial) -> None:
     def is_lookup_refused() -> bool:
         assert server.request("GET", f"{CORE}/configmaps/dependent").code == 200, "the subresource was taken for the owner"
         lines = server.log.read_text().splitlines()
-        return any("look for an owner" in line and "character that is not allowed" in line for line in lines)
+        return any("look for an owner" in line and "may not contain '/'" in line for line in lines)
 
     until("the garbage collector's request is refused", is_lookup_refused)
 
