@@ -36,7 +36,7 @@ pub fn crypto_provider() -> CryptoProvider {
     CryptoProvider { kx_groups: key_exchange::GROUPS.to_vec(), ..rustls::crypto::ring::default_provider() }
 }
 
-/// Internal. Starts a client configuration for pintle's own servers.
+/// Internal. Starts a client configuration for a cluster's servers.
 #[doc(hidden)]
 pub fn cluster_client_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
     builder_with(crypto_provider())

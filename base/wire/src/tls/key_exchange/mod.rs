@@ -1,8 +1,8 @@
 //! The groups of the TLS key exchange.
 //!
-//! A rustls server picks P-384 whenever a client lists it, unless both support a post-quantum group. Go and browsers
-//! send no P-384 key in their first message, so each handshake would take another round trip, on a slow curve. They do
-//! send a key for `X25519MLKEM768`, which ring lacks. This module joins that group's two halves, ML-KEM and X25519, as
+//! A rustls server picks P-384 whenever a client lists it, unless both support a post-quantum group. That curve is
+//! slow, and costs another round trip if the client's first message has no key for it. Go and browsers send a key for
+//! `X25519MLKEM768`, which ring lacks. This module joins that group's two halves, ML-KEM and X25519, as
 //! draft-ietf-tls-ecdhe-mlkem specifies: in both key shares and in the secret, the ML-KEM part comes first.
 
 use ml_kem::kem::{Decapsulate, Encapsulate, Kem, KeyExport, TryKeyInit};
@@ -11,11 +11,11 @@ use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
 use rustls::crypto::{ActiveKeyExchange, CompletedKeyExchange, SharedSecret, SupportedKxGroup};
 use rustls::{Error, NamedGroup, PeerMisbehaved, ProtocolVersion};
 
-/// In the order of Go's preference. A client's first message has keys for the first two.
+/// A client's first message has keys for the first two.
 pub(super) static GROUPS: [&dyn SupportedKxGroup; 4] = [&X25519MlKem768, X25519, SECP256R1, SECP384R1];
 
 /// An ML-KEM key makes a client's first message larger than a TCP segment. Some firewalls that filter by server name
-/// drop such connections, so clients of other people's servers offer only these.
+/// drop such connections, so clients of webhooks, S3 and the like offer only these.
 pub(super) static CURVES: [&dyn SupportedKxGroup; 3] = [X25519, SECP256R1, SECP384R1];
 
 const X25519_KEY_BYTES: usize = 32;
