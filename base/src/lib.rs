@@ -29,6 +29,8 @@ pub mod ports;
 pub mod priority;
 #[doc(hidden)]
 pub mod process;
+#[doc(hidden)]
+pub mod regex_size;
 pub mod rng;
 pub mod sample;
 pub mod task;

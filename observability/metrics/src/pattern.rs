@@ -79,6 +79,7 @@ mod tests {
 
         // The size of a compiled pattern cannot be chosen to the byte.
         assert!(is_accepted("(a{100}){100}".to_owned()));
+        assert!(is_accepted(r"\pL{1,63}-0|\pL{1,63}-1".to_owned()), "the common prefix counts once");
         let error = Test::pattern("(a{1000}){1000}").expect_err("too large");
         assert!(matches!(error, regex::Error::CompiledTooBig(crate::limits::PATTERN_BYTES)), "{error}");
     }

@@ -6,6 +6,7 @@ use std::io;
 use std::ops::{ControlFlow, RangeInclusive};
 use std::sync::Arc;
 
+use pintle_base::regex_size;
 use regex::{Regex, RegexBuilder};
 
 use crate::limits::PATTERN_BYTES;
@@ -108,9 +109,10 @@ impl Test {
     /// If `pattern` is invalid or too large.
     pub fn pattern(pattern: &str) -> Result<Self, regex::Error> {
         check_weight(weight(pattern)).map_err(regex::Error::Syntax)?;
+        let build = |text: &str| RegexBuilder::new(text).size_limit(PATTERN_BYTES).build();
         // Compile it alone first: `a)|(b` is invalid, but would be valid inside the anchoring group.
-        RegexBuilder::new(pattern).size_limit(PATTERN_BYTES).build()?;
-        RegexBuilder::new(&format!("^(?s:{pattern})$")).size_limit(PATTERN_BYTES).build().map(Self::Matches)
+        regex_size::fit(pattern, build)?;
+        regex_size::fit(&format!("^(?s:{pattern})$"), build).map(Self::Matches)
     }
 }
 

@@ -313,7 +313,7 @@ fn compile(path: &str, index: usize, weight: &mut usize) -> Parsed<Regex> {
     // Requests fill the cache, so it is in proportion to what the namespace is charged.
     let cache = 2 * budget::pattern_size(path);
     let compiled = pattern::check_weight(*weight)
-        .and_then(|()| pattern::compile_compact(&anchored, INGRESS_PATTERN_BYTES_MAX, cache));
+        .and_then(|()| pattern::compile_with_cache(&anchored, INGRESS_PATTERN_BYTES_MAX, cache));
     compiled.map_err(|error| error.to_string())
 }
 

@@ -170,6 +170,9 @@ fn alternatives_with_a_large_common_prefix_fit_the_limit() {
         assert!(!pattern.is_match(&format!("{base}/other")) && !pattern.is_match(&format!("/x{base}/items")));
     }
 
+    let optional = "/t/[^/]{1,63}/v(?:[0-9]+)?/a|/t/[^/]{1,63}/b|/t/[^/]{1,63}/c";
+    assert!(read_with(&[("use-regex", "true")], &[optional]).patterns[optional].is_match("/t/x/v/a"));
+
     let unrelated = read_with(&[("use-regex", "true")], &["/a[^/]{1,63}|/b[^/]{1,63}|/c[^/]{1,63}"]);
     assert!(unrelated.ignored[0].contains("expression too large"), "{:?}", unrelated.ignored);
 }

@@ -3,6 +3,7 @@
 //! Always holds: text that an expression matches contains each of its needles, because both are derived from the same
 //! translation.
 
+use pintle_base::regex_size;
 use regex::bytes::{Regex, RegexBuilder};
 use regex_syntax::hir::{Class, Hir, HirKind};
 
@@ -45,7 +46,8 @@ impl Regexp {
         let regex = loop {
             spend(parts_left, size * weight)?;
             let bytes = size * REGEXP_PART_BYTES;
-            match RegexBuilder::new(&translated).size_limit(bytes).dfa_size_limit(4 * bytes).build() {
+            let build = |text: &str| RegexBuilder::new(text).size_limit(bytes).dfa_size_limit(4 * bytes).build();
+            match regex_size::fit(&translated, build) {
                 Err(regex::Error::CompiledTooBig(_)) => size *= 4,
                 built => break built.map_err(|error| invalid(error.to_string()))?,
             }

@@ -5,10 +5,9 @@
 //! classes; Go supports `\Q...\E`, and bounds repetitions. [`Translator`] rewrites the differences and rejects what Go
 //! rejects. Matching takes linear time in both. Compiling does not, so a pattern is measured first: see [`weight`].
 
-mod prefixes;
-
 use std::fmt::Write as _;
 
+use pintle_base::regex_size;
 use regex::{Regex, RegexBuilder};
 
 use crate::limits::{
@@ -30,33 +29,16 @@ pub enum PatternError {
 /// # Errors
 /// The pattern is invalid or too large.
 pub fn compile(pattern: &str, size: usize) -> Result<Regex, PatternError> {
-    build(pattern, &translate(pattern)?, size, PATTERN_CACHE_BYTES)
+    compile_with_cache(pattern, size, PATTERN_CACHE_BYTES)
 }
 
-/// As [`compile`], with a smaller cache for the matcher. If the pattern is too large as it is written, its alternatives
-/// share their [`prefixes`].
-pub(crate) fn compile_compact(pattern: &str, size: usize, cache: usize) -> Result<Regex, PatternError> {
-    let translated = translate(pattern)?;
-    let compiled = build(pattern, &translated, size, cache);
-    if matches!(compiled, Err(PatternError::TooLarge(_)))
-        && let Some(compact) = prefixes::share(&translated)
-        && let Ok(regex) = build(pattern, &compact, size, cache)
-    {
-        return Ok(regex);
-    }
-    compiled
-}
-
-fn translate(pattern: &str) -> Result<String, PatternError> {
+/// As [`compile`], with a smaller cache for the matcher.
+pub(crate) fn compile_with_cache(pattern: &str, size: usize, cache: usize) -> Result<Regex, PatternError> {
     let (translated, weight) = Translator::run(pattern).map_err(PatternError::Syntax)?;
     check_weight(weight)?;
-    Ok(translated)
-}
-
-fn build(pattern: &str, translated: &str, size: usize, cache: usize) -> Result<Regex, PatternError> {
-    let mut builder = RegexBuilder::new(translated);
-    builder.size_limit(size).dfa_size_limit(cache.min(PATTERN_CACHE_BYTES));
-    builder.build().map_err(|error| match error {
+    let cache = cache.min(PATTERN_CACHE_BYTES);
+    let build = |text: &str| RegexBuilder::new(text).size_limit(size).dfa_size_limit(cache).build();
+    regex_size::fit(&translated, build).map_err(|error| match error {
         regex::Error::CompiledTooBig(_) => PatternError::TooLarge(pattern.to_owned()),
         // The last line of a syntax error is its cause; those before draw the pattern.
         error => {
@@ -486,6 +468,11 @@ mod tests {
     #[test]
     fn what_is_no_letter_or_digit_may_have_a_backslash() {
         check(r"^\ *a\-[\ _]\_\<$", &["  a-__<", "a- _<"], &["ab"]);
+    }
+
+    #[test]
+    fn alternatives_with_a_large_common_prefix_fit_the_limit() {
+        check(r"^(?:\pL{1,63}-0|\pL{1,63}-1|\pL{1,63}-2|\pL{1,63}-3)$", &["é-0", "ab-3"], &["-1", "a-4"]);
     }
 
     #[test]
