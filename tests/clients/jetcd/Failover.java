@@ -36,7 +36,7 @@ public class Failover {
             for (int member = 0; member < 3; member++) {
                 members.add(start(arguments[0], member));
             }
-            // With the default transport of jetcd 0.8.7, this load fails on two cores, against etcd 3.5 too.
+            // The default transport cannot read the responses to this many renewals in time (docs/store/standalone.md).
             run(Client.builder().useVertx().endpoints(url(0, 2379), url(1, 2379), url(2, 2379)).loadBalancerPolicy("round_robin").build());
         } catch (Exception error) {
             error.printStackTrace();
