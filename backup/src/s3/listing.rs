@@ -18,3 +18,23 @@ pub(super) fn normalize(document: &str) -> String {
     }
     kept + rest
 }
+
+#[cfg(test)]
+mod tests {
+    use rusty_s3::actions::ListObjectsV2;
+
+    use super::*;
+
+    #[test]
+    fn truncated_listing_stays_invalid() {
+        let object = "<Contents><Key>a</Key><LastModified>today</LastModified><Size>7</Size></Contents>";
+        let root = r#"<ListBucketResult xmlns="http://s3.amazonaws.com/doc/2006-03-01/">"#;
+        let document = format!("{root}{object}{object}</ListBucketResult>");
+        assert_eq!(ListObjectsV2::parse_response(&normalize(&document)).expect("complete").contents.len(), 2);
+
+        for length in 0..document.len() {
+            let truncated = &document[..length];
+            assert!(ListObjectsV2::parse_response(&normalize(truncated)).is_err(), "{truncated}");
+        }
+    }
+}

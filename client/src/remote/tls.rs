@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use pintle_wire::tls::{Presented, verify_server_with};
+use pintle_wire::tls::{Presented, cluster_client_builder, verify_server_with};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::CryptoProvider;
@@ -71,7 +71,7 @@ pub fn client_config(ca_pem: &[u8], identity_pem: Option<(&[u8], &[u8])>) -> Res
     for certificate in certificates(ca_pem, "the CA file")? {
         roots.add(certificate).map_err(|source| TlsError::Unusable { what: "the CA certificate", source })?;
     }
-    let builder = builder()?.with_root_certificates(roots);
+    let builder = cluster_client_builder().with_root_certificates(roots);
     let config = match identity_pem {
         None => builder.with_no_client_auth(),
         Some((chain, key)) => {
@@ -91,13 +91,7 @@ pub fn client_config(ca_pem: &[u8], identity_pem: Option<(&[u8], &[u8])>) -> Res
 pub fn pinned(pin: &CaPin) -> Result<Arc<ClientConfig>, TlsError> {
     let pin = pin.clone();
     let verifier = verify_server_with(move |server, name| verify_pinned(&pin, server, name));
-    Ok(finished(builder()?.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth()))
-}
-
-fn builder() -> Result<rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier>, TlsError> {
-    ClientConfig::builder_with_provider(crypto())
-        .with_safe_default_protocol_versions()
-        .map_err(|source| TlsError::Unusable { what: "the TLS provider", source })
+    Ok(finished(cluster_client_builder().dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth()))
 }
 
 fn crypto() -> Arc<CryptoProvider> {
