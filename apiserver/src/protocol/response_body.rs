@@ -1,11 +1,12 @@
-//! Response body wrappers. They hold a guard, such as a permit or gauge, until the body ends or is sent, or enforce a
-//! deadline.
+//! Response body wrappers. They hold a guard, such as a permit or gauge, until the body ends or is sent, delay its end,
+//! or enforce a deadline.
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http_body::Frame;
 use pintle_base::clock::{self, Instant, Sleep};
 
@@ -36,6 +37,61 @@ impl<G: Unpin> http_body::Body for Guarded<G> {
     fn size_hint(&self) -> http_body::SizeHint {
         self.body.size_hint()
     }
+}
+
+/// Runs `work` when the body of `response` ends, and hides that end from the client until `work` is done.
+pub(crate) async fn before_end_of(response: Response, work: impl Future<Output = ()> + Send + 'static) -> Response {
+    // A connection does not poll an empty body.
+    if http_body::Body::is_end_stream(response.body()) {
+        work.await;
+        return response;
+    }
+    response.map(|body| Body::new(Delayed { body, work: Some(Box::pin(work)), last: Poll::Pending }))
+}
+
+struct Delayed {
+    body: Body,
+    /// `None` once it is done.
+    work: Option<BoxFuture<'static, ()>>,
+    /// What has ended the body. That may be data, from whose length the client would know the end.
+    last: Poll<Option<Result<Frame<Bytes>, axum::Error>>>,
+}
+
+impl http_body::Body for Delayed {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let this = self.get_mut();
+        let Some(work) = &mut this.work else { return Pin::new(&mut this.body).poll_frame(cx) };
+
+        if this.last.is_pending() {
+            let next = ready!(Pin::new(&mut this.body).poll_frame(cx));
+            let is_data = matches!(&next, Some(Ok(frame)) if frame.is_data());
+            if is_data && !this.body.is_end_stream() {
+                return Poll::Ready(next);
+            }
+            this.last = Poll::Ready(next);
+        }
+
+        ready!(work.as_mut().poll(cx));
+        this.work = None;
+        std::mem::replace(&mut this.last, Poll::Pending)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.work.is_none() && self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> http_body::SizeHint {
+        if self.last.is_ready() { http_body::SizeHint::default() } else { self.body.size_hint() }
+    }
+}
+
+/// Extension of a 101 response: a guard to keep until the upgraded connection closes or the server stops.
+#[derive(Clone)]
+pub(crate) struct UpgradeGuard {
+    pub _guard: Arc<dyn Send + Sync>,
 }
 
 /// Response extension of a chunked body: the most bytes that it keeps in memory.
@@ -146,6 +202,36 @@ mod tests {
         assert_eq!(Arc::strong_count(&guard), 2);
         drop(frame);
         assert_eq!(Arc::strong_count(&guard), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn every_kind_of_body_ends_only_after_the_work() {
+        let chunks = |last| Body::from_stream(stream::iter([Ok("a"), last]));
+        let bodies = [
+            (Body::empty(), Some("")),
+            (Body::from("ab"), Some("ab")),
+            (chunks(Ok("b")), Some("ab")),
+            (chunks(Err("broken")), None),
+        ];
+        for (body, want) in bodies {
+            let begin = clock::now();
+            let length = http_body::Body::size_hint(&body).exact();
+            let response = before_end_of(http::Response::new(body), clock::sleep(Duration::from_secs(5))).await;
+            assert_eq!(http_body::Body::size_hint(response.body()).exact(), length);
+
+            // As a client does, stop at the announced length.
+            let mut chunks = response.into_body().into_data_stream();
+            let mut received = Some(Vec::new());
+            while let Some(text) = received.as_mut().filter(|text| Some(text.len() as u64) != length) {
+                match chunks.next().await {
+                    Some(Ok(chunk)) => text.extend(chunk),
+                    Some(Err(_)) => received = None,
+                    None => break,
+                }
+            }
+            assert_eq!(received.as_deref(), want.map(str::as_bytes));
+            assert_eq!(begin.elapsed().as_secs(), 5, "{want:?}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -27,7 +27,7 @@ use std::{fmt, io};
 use axum::body::to_bytes;
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use pintle_api::codec::{self, Encoding};
@@ -476,10 +476,14 @@ impl Record {
 
     /// Sends the event of a stage. False if the request must fail.
     async fn reach(&self, stage: Stage) -> bool {
-        match self.advance(stage) {
-            Some(event) => self.inner.send(&event).await,
-            None => true,
+        let Some(event) = self.advance(stage) else { return true };
+        if !self.state.lock().is_finished {
+            return self.inner.send(&event).await;
         }
+
+        // No event follows this one, so a client that leaves must not cancel it.
+        let inner = Arc::clone(&self.inner);
+        tokio::spawn(async move { inner.send(&event).await }).await.unwrap_or(false)
     }
 
     /// Retains the event of a stage, and returns it if other backends need it too.
@@ -541,13 +545,26 @@ impl Record {
         }
         if streams || nobody {
             self.reach(Stage::ResponseStarted).await;
-            return if nobody { response } else { response_body::until_end_of(response, self) };
+            return if nobody { response } else { self.complete_stream(response).await };
         }
         if ours && level >= Level::RequestResponse {
             response = self.read(response).await;
         }
         self.reach(Stage::ResponseComplete).await;
         response
+    }
+
+    /// Makes the `ResponseComplete` event follow the end of a stream. If the client ends it, `drop` emits the event.
+    async fn complete_stream(self: Arc<Self>, mut response: Response) -> Response {
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            response.extensions_mut().insert(response_body::UpgradeGuard { _guard: self });
+            return response;
+        }
+
+        let complete = async move {
+            self.reach(Stage::ResponseComplete).await;
+        };
+        response_body::before_end_of(response, complete).await
     }
 
     async fn read(&self, response: Response) -> Response {
@@ -571,7 +588,8 @@ impl Record {
     }
 }
 
-/// Emits the `ResponseComplete` event of a stream, or of a cancelled request, whose write may still be committed.
+/// Emits the `ResponseComplete` event of an upgraded connection, or of a cancelled request, whose write may still be
+/// committed.
 impl Drop for Record {
     fn drop(&mut self) {
         let state = self.state.get_mut();

@@ -160,6 +160,39 @@ async fn stream_is_audited_at_start_and_completion() {
 }
 
 #[tokio::test]
+async fn stream_ends_only_after_a_blocking_log_has_its_final_event() {
+    let (directory, group) = (tempfile::tempdir().expect("directory"), Group::new("test"));
+    let log = directory.path().join("audit.log");
+    let audit = audit(directory.path(), json!({"audit-log-path": log}), &group);
+
+    let response = request(&audit, "watch", "pods", true).await;
+    to_bytes(response.into_body(), 1000).await.expect("the body");
+
+    let stages: Vec<Value> = events(&log).iter().map(|event| event["stage"].clone()).collect();
+    assert_eq!(stages, ["RequestReceived", "ResponseStarted", "ResponseComplete"]);
+    group.stop(Duration::from_secs(60)).await.expect("stops");
+}
+
+#[tokio::test(start_paused = true)]
+async fn final_event_reaches_every_backend_if_the_client_leaves_meanwhile() {
+    let blocking = || Options::default().log().expect("options");
+    let (slow, mut slow_entries) = Backend::new("slow", blocking());
+    let (other, mut other_entries) = Backend::new("other", blocking());
+    let inner = Inner { rules: Rules::BuiltIn, backends: vec![slow, other], ..Inner::default() };
+    let record = Arc::new(Record::new(Arc::new(inner), ClientInfo::default()));
+    let ann = UserInfo { name: "ann".into(), ..UserInfo::default() };
+    record.received(&ann, &info("delete", "pods")).await.expect("received");
+
+    let responding = record.observe_response(Response::new(Body::empty()), false, true);
+    assert!(clock::timeout(Duration::from_secs(1), responding).await.is_err());
+    backend::notify(vec![slow_entries.recv().await.expect("an entry")], true);
+
+    let entry = other_entries.recv().await.expect("an entry");
+    let event: Value = serde_json::from_slice(&entry.text).expect("JSON");
+    assert_eq!(event["stage"], "ResponseComplete");
+}
+
+#[tokio::test]
 async fn webhook_gets_batches_and_slow_webhook_blocks_no_request() {
     let (lists, mut received) = tokio::sync::mpsc::unbounded_channel();
     let webhook = Webhook::start(move |_, document| {

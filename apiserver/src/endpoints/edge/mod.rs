@@ -40,7 +40,7 @@ use crate::endpoints::flow_control::node_queue::Admitted;
 use crate::endpoints::handlers::Handler;
 use crate::limits;
 use crate::protocol::negotiate;
-use crate::protocol::response_body::MustBeRead;
+use crate::protocol::response_body::{MustBeRead, UpgradeGuard};
 use crate::subresources::node_session;
 use crate::types::{Body, PeerAddr, PeerCerts, Request, Response};
 use activity::Activity;
@@ -227,6 +227,7 @@ impl Connection {
             let mut request: Request = request.map(Body::new);
             request.extensions_mut().insert(guard.clone());
             let token = guard.watch_token(&mut request, &policy);
+            let upgrade = request.headers().contains_key(http::header::UPGRADE).then(|| (guard.clone(), stop.clone()));
             async move {
                 if is_too_late {
                     return Ok(in_flight.until_end_of(Box::pin(refuse_while_stopping(request)).await));
@@ -243,6 +244,11 @@ impl Connection {
                 };
                 if response.extensions().get::<MustBeRead>().is_some() {
                     response = tracker.track(response);
+                }
+                if let Some((connection, stop)) = upgrade
+                    && let Some(kept) = response.extensions_mut().remove::<UpgradeGuard>()
+                {
+                    connection.keep_while_open(kept, stop);
                 }
                 Ok::<_, std::convert::Infallible>(in_flight.until_end_of(response))
             }

@@ -29,6 +29,7 @@ use tokio_tungstenite::WebSocketStream;
 use tower::ServiceExt;
 
 use crate::ApiServer;
+use crate::auth::audit::Audit;
 use crate::auth::tokens;
 use crate::config::Config;
 use crate::endpoints::edge::{ClientCertificates, Tls};
@@ -36,13 +37,19 @@ use crate::subresources::connect::spdy::tests::Client as SpdyClient;
 use crate::types::{Body, MASTERS, PeerServer, ServiceAccountConfig, UserInfo};
 
 const DEADLINE: Duration = Duration::from_secs(60);
+const AUDIT_POLICY: &str = "apiVersion: audit.k8s.io/v1
+kind: Policy
+omitStages: [RequestReceived]
+rules:
+- {level: Metadata, resources: [{resources: [pods, pods/exec], resourceNames: [audited]}]}
+";
 
 pub(super) struct Cluster {
     servers: Vec<ApiServer>,
     addresses: Vec<SocketAddr>,
     store: Store,
     pki: Pki,
-    _dir: tempfile::TempDir,
+    dir: tempfile::TempDir,
     group: Group,
 }
 
@@ -137,7 +144,11 @@ impl Cluster {
         let key = tokens::tests::fresh_pem();
         let mut servers = Vec::new();
         for (n, listener) in listeners.into_iter().enumerate() {
-            let server = ApiServer::new(config(n, &addresses, &pki, &key), store.clone()).expect("configuration");
+            let mut config = config(n, &addresses, &pki, &key);
+            if n == 0 {
+                config.audit = start_audit(dir.path(), &group);
+            }
+            let server = ApiServer::new(config, store.clone()).expect("configuration");
             server.start(&group);
             let (serving, tls) = (server.clone(), pki.server(&format!("s{n}")));
             group.spawn("serve", async move {
@@ -146,7 +157,7 @@ impl Cluster {
             server.ctx().cache.wait(1, DEADLINE).await.expect("cache fills");
             servers.push(server);
         }
-        Self { servers, addresses, store, pki, _dir: dir, group }
+        Self { servers, addresses, store, pki, dir, group }
     }
 
     pub fn name(&self) -> &str {
@@ -271,6 +282,13 @@ impl Cluster {
             (101, &protocol.parse().expect("value"))
         );
         SpdyClient::new(TokioIo::new(hyper::upgrade::on(&mut response).await.expect("upgrade")))
+    }
+
+    /// The first server's audit events, which are those of the pod `audited`.
+    pub fn audit_events(&self) -> Vec<Value> {
+        let log = std::fs::read_to_string(self.dir.path().join("audit.log")).expect("the audit log");
+        let lines = log.split_inclusive('\n').filter(|line| line.ends_with('\n'));
+        lines.map(|line| serde_json::from_str(line).expect("an event")).collect()
     }
 
     /// True if the store holds this key now.
@@ -420,6 +438,13 @@ impl Cluster {
         }
         let _ = out.send(frame(3, json!({"status": "Success"}).to_string().into_bytes())).await;
     }
+}
+
+fn start_audit(dir: &std::path::Path, group: &Group) -> Audit {
+    let policy = dir.join("policy.yaml");
+    std::fs::write(&policy, AUDIT_POLICY).expect("written");
+    let options = json!({"audit-policy-file": policy, "audit-log-path": dir.join("audit.log")});
+    Audit::start(&serde_json::from_value(options).expect("options"), group).expect("auditing starts")
 }
 
 async fn start_store(dir: &std::path::Path, group: &Group, pki: &Pki) -> Store {

@@ -369,6 +369,35 @@ fn exec_echoes_through_any_server() {
 }
 
 #[test]
+fn exec_is_audited_as_complete_when_its_connection_closes() {
+    with_deadline(async |cluster| {
+        cluster.pod("audited", Some("worker-audit")).await;
+        cluster.agent("worker-audit").await;
+        let pod = "/api/v1/namespaces/default/pods/audited";
+        let exec = format!("{pod}/exec?command=cat&stdin=true&stdout=true");
+
+        let mut socket = cluster.websocket(0, &exec, "v5.channel.k8s.io").await;
+        socket.next().await.expect("the greeting").expect("a message");
+        assert_eq!(cluster.admin("GET", pod, Value::Null).await.0, 200);
+        socket.send(Message::Binary(b"\x00ping".to_vec().into())).await.expect("sent");
+        while socket.next().await.is_some_and(|message| message.is_ok_and(|message| !message.is_close())) {}
+        drop(socket);
+
+        let mut events = cluster.audit_events();
+        while events.len() < 3 {
+            clock::sleep(Duration::from_millis(10)).await;
+            events = cluster.audit_events();
+        }
+        let seen: Vec<Value> =
+            events.iter().map(|event| json!([event["stage"], event["responseStatus"]["code"]])).collect();
+        assert_eq!(
+            json!(seen),
+            json!([["ResponseStarted", 101], ["ResponseComplete", 200], ["ResponseComplete", 101]])
+        );
+    });
+}
+
+#[test]
 fn exec_over_spdy_reports_exit_status() {
     with_deadline(async |cluster| {
         cluster.pod("old-shell", Some("worker-spdy")).await;

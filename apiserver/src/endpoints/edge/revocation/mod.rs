@@ -55,6 +55,15 @@ impl ConnectionGuard {
         }
     }
 
+    /// Keeps `guard` until the connection has ended, also if it is upgraded, or until `stop` is cancelled.
+    pub(super) fn keep_while_open(&self, guard: impl Send + 'static, stop: CancellationToken) {
+        let closed = self.0.closed.clone();
+        tokio::spawn(async move {
+            stop.run_until_cancelled(closed.cancelled()).await;
+            drop(guard);
+        });
+    }
+
     async fn grace_ends(&self) {
         let until = *self.0.grace_until.lock();
         if let Some(until) = until {
