@@ -335,6 +335,15 @@ impl Servers {
         all.split_whitespace().filter(|name| *name != "kube-root-ca.crt").collect::<Vec<_>>().join(" ")
     }
 
+    /// Ignores other alerts, which depend on the host: `DiskFilling` fires where little space is free.
+    #[track_caller]
+    pub fn wait_until_resolved(&self, name: char, alert: &str) {
+        self.until(&format!("{alert} is resolved"), || {
+            let listed = self.at(name, "alerts");
+            matches!(listed.code, 0 | 5) && !listed.stdout.contains(alert)
+        });
+    }
+
     #[track_caller]
     pub fn until(&self, what: &str, mut holds: impl FnMut() -> bool) {
         let deadline = Instant::now() + DEADLINE;
