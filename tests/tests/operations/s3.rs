@@ -133,7 +133,7 @@ fn uploads_survive_a_restart_of_the_bucket_and_follow_rotated_credentials() {
     let first = servers.at('a', "backup save").ok();
     weed.restart();
     let second = servers.at('a', "backup save").ok();
-    servers.wait_until_resolved('a', "BackupFailing");
+    servers.wait_until_alerts_resolve('a');
 
     let listed = servers.run(&format!("backup list {} {}", seaweed::URL, weed.flags())).ok();
     contains(&listed, first.trim());

@@ -335,12 +335,14 @@ impl Servers {
         all.split_whitespace().filter(|name| *name != "kube-root-ca.crt").collect::<Vec<_>>().join(" ")
     }
 
-    /// Ignores other alerts, which depend on the host: `DiskFilling` fires where little space is free.
+    /// Only `DiskFilling` may still fire, because it depends on the host's free space.
     #[track_caller]
-    pub fn wait_until_resolved(&self, name: char, alert: &str) {
-        self.until(&format!("{alert} is resolved"), || {
+    pub fn wait_until_alerts_resolve(&self, name: char) {
+        self.until("the alerts are resolved", || {
             let listed = self.at(name, "alerts");
-            matches!(listed.code, 0 | 5) && !listed.stdout.contains(alert)
+            let rows: Vec<&str> = listed.stdout.lines().skip(1).collect();
+            let is_only_disk_filling = matches!(rows[..], [row] if row.starts_with("DiskFilling "));
+            listed.code == 0 || (listed.code == 5 && is_only_disk_filling)
         });
     }
 

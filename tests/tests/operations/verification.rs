@@ -108,7 +108,7 @@ fn failed_verification_is_an_alert_until_one_succeeds_also_across_a_restart() {
 
     servers.shell(&format!("rm {file}")).ok();
     servers.at('a', "backup verify").ok();
-    servers.wait_until_resolved('a', "BackupUnverified");
+    servers.wait_until_alerts_resolve('a');
     assert!(!servers.path("a/data/.pintle-verification").exists());
 }
 
