@@ -327,6 +327,26 @@ fn ci_run_locks_its_checkout_and_leaves_the_repository_of_a_hook_alone() {
 }
 
 #[test]
+fn ci_run_fails_if_tests_leave_files_other_than_python_bytecode() {
+    let checkout = Checkout::new();
+    for name in [".ci/run", ".gitignore"] {
+        checkout.write(name, &fs::read_to_string(root().join(name)).expect("read a file"));
+    }
+    checkout.write("scripts/skips", "#!/bin/sh\n");
+    checkout.run("git init -b main && git add .").ok();
+    let run_ci = |recipe: &str| {
+        checkout.write("Makefile", &format!("setup check timings:\ntest:\n\t{recipe}\n"));
+        checkout.run(&format!("git add Makefile && {GIT} commit -m test")).ok();
+        checkout.run("PYTHONDONTWRITEBYTECODE=1 .ci/run")
+    };
+
+    run_ci("scripts/gen-reference.py --help && test -d scripts/lib/__pycache__").ok();
+
+    let refused = run_ci("touch stray").fails();
+    assert!(refused.contains("?? stray"), "{refused}");
+}
+
+#[test]
 fn target_triple_is_refused_because_the_binary_would_be_stale() {
     let checkout = Checkout::new();
     checkout.tiny_workspace(TINY_MAIN);
