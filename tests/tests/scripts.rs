@@ -114,6 +114,45 @@ fn without_a_known_package_manager_the_missing_programs_are_named() {
     assert!(setup.code == 2 && setup.stderr.contains("c++ (package g++) is missing; this script knows"), "{setup:?}");
 }
 
+/// Stands in for `sleep`. Other crates take an hour; then one file of RocksDB is compiled every two minutes.
+const SLOW_BUILD: &str = r#"#!/bin/bash
+now=$(cat clock)
+case $now in
+1000) now=4600 ;;
+4840) touch finished && exit 1 ;;
+*) now=$((now + 120)) ;;
+esac
+echo "$now" > clock
+touch "target/debug/build/librocksdb-sys/0/out/$now.o"
+"#;
+
+#[test]
+fn rocksdb_progress_ignores_other_crates_and_an_interrupted_build() {
+    let checkout = Checkout::new();
+    checkout.write("Cargo.lock", "name = \"librocksdb-sys\"\nversion = \"1+2\"\n");
+    let sources: Vec<String> = (0..10).map(|index| format!("{index}.cc")).collect();
+    checkout.write("cargo/registry/src/index/librocksdb-sys-1+2/rocksdb_lib_sources.txt", &sources.join("\n"));
+
+    let interrupted = "target/debug/build/librocksdb-sys/0/out/interrupted.o";
+    checkout.write(interrupted, "");
+    checkout.run(&format!("touch -d @500 {interrupted}")).ok();
+
+    checkout.write("clock", "1000");
+    checkout.write("bin/date", "#!/bin/sh\ncat clock\n");
+    checkout.write("bin/sleep", SLOW_BUILD);
+    checkout.write("bin/cargo", "#!/bin/sh\nuntil [ -e finished ]; do /bin/sleep 0.05; done\n");
+
+    let build = checkout.run("PATH=$PWD/bin:$PATH CARGO_HOME=$PWD/cargo scripts/build");
+    let reports: Vec<&str> = build.stderr.lines().filter_map(|line| line.strip_prefix("build: RocksDB: ")).collect();
+    let expected = [
+        "1 of 10 files compiled",
+        "2 of 10 files compiled, about 17 min left",
+        "3 of 10 files compiled, about 15 min left",
+    ];
+    assert_eq!(reports, expected, "{build:?}");
+    build.ok();
+}
+
 const TINY_MAIN: &str = r#"fn main() { print!("{}", cfg!(debug_assertions)); }"#;
 const TINY_TESTS: &str = r#"
 #[test]
