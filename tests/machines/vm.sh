@@ -53,7 +53,7 @@ boot() {
     local lan="socket,id=lan,udp=127.0.0.1:770$((3 - number)),localaddr=127.0.0.1:770$number"
     [ -z "${LAN_TAP:-}" ] || lan="tap,id=lan,ifname=$LAN_TAP,script=no,downscript=no"
     [ -e "$work/disk$number" ] || cp --sparse=always "$image/disk" "$work/disk$number"
-    # On a slow host, a server and its pods saturate one emulated CPU, and other nodes then miss their heartbeats.
+    # On a slow host, a server and its pods can saturate one emulated CPU, and answer lease renewals too late.
     qemu-system-x86_64 -accel "${ACCEL:-tcg}" -cpu "${CPU:-Nehalem}" -smp 2 -m 2048 -display none -no-reboot \
         -kernel "$image/kernel" -initrd "$image/initrd" -append "root=/dev/vda ro console=ttyS0 quiet $options" \
         -drive "file=$work/disk$number,format=raw,if=virtio" -drive "file=$work/share.img,format=raw,if=virtio,readonly=on" \
