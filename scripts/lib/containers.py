@@ -1,5 +1,6 @@
 """Machines with their own systemd, as systemd-nspawn containers on a bridge. Needs root."""
 
+import contextlib
 import os
 import shutil
 import signal
@@ -13,6 +14,7 @@ from pathlib import Path
 BRIDGE = "lan"
 GATEWAY = "10.77.0.254"
 INSIDE = "--inside"
+BOOT_TIMEOUT_SECONDS = 120
 NSPAWN = f"--boot --quiet --register=no --keep-unit --network-bridge={BRIDGE} --resolv-conf=off --timezone=off --console=passive"
 
 
@@ -83,6 +85,7 @@ class Machine:
                 shutil.copy(line.split()[2], self.root / "usr/lib")
 
     def boot(self) -> None:
+        """Returns once systemd runs. Its units may still be starting."""
         with open(self.top / "console", "a") as console:
             self.process = subprocess.Popen(
                 ["systemd-nspawn", *NSPAWN.split(), *self.flags, "-D", self.root, "-M", f"pintle-{self.name}"],
@@ -91,6 +94,12 @@ class Machine:
                 stdout=console,
                 stderr=subprocess.STDOUT,
             )
+
+        deadline = time.monotonic() + BOOT_TIMEOUT_SECONDS
+        while not self.init():
+            if self.process.poll() is not None or time.monotonic() > deadline:
+                raise RuntimeError(f"the machine {self.name} did not boot; its console:\n{(self.top / 'console').read_text()}")
+            time.sleep(0.05)
 
     def kill(self) -> None:
         """Ends all processes at once, as a power cut does. Unlike that, it loses no unsynced writes."""
@@ -101,7 +110,12 @@ class Machine:
     def init(self) -> str:
         """The process ID of the machine's systemd; empty before it has started."""
         children = Path(f"/proc/{self.process.pid}/task/{self.process.pid}/children").read_text().split()
-        return children[0] if children else ""
+        for child in children:
+            # systemd-nspawn first starts helpers, which are outside the machine's namespaces and exit at any moment.
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                if Path(f"/proc/{child}/comm").read_text() == "systemd\n":
+                    return child
+        return ""
 
     def command(self, *words: str) -> list[str]:
         """The command line that runs `words` on the machine."""
