@@ -59,6 +59,10 @@ def restarted(count: int = 1, name: str = "main") -> Condition:
     return lambda pod: status(pod, name)["restartCount"] >= count
 
 
+def resource_version(resource: Object) -> int:
+    return int(resource["metadata"]["resourceVersion"])
+
+
 def gone(pod: Object) -> bool:
     """The watch marks the last version of a deleted Pod."""
     return pod.get("gone", False)

@@ -25,7 +25,7 @@ import leftovers
 import snapshot
 from faults import Fault, Occurrence
 from node_api import Failure, Object
-from pods import Condition, container, gone
+from pods import Condition, container, gone, resource_version
 from registry import Image
 from single_node import NODE, SingleNode
 
@@ -209,10 +209,27 @@ class Stage:
         while time.monotonic() - max(changed, self.backlog_seen) < QUIET_SECONDS or self.awaits(label, facts, time.monotonic() - start):
             self.expect(max(changed, self.backlog_seen) - start < WAIT_SECONDS * self.slowdown, "the pods come to rest")
             time.sleep(1)
+            self.await_watch()
             if (latest := self.look(label)) != facts:
                 facts = latest
                 changed = time.monotonic()
         self.facts |= facts
+
+    def await_watch(self) -> None:
+        """Waits until `history` has all changes so far. On a busy host, the watch falls seconds behind."""
+        listing = self.api.must("GET", self.path("Pod"))
+        stored = {pod["metadata"]["name"]: resource_version(pod) for pod in listing["items"]}
+
+        def is_current(name: str) -> bool:
+            if name not in self.history:
+                return False
+            seen = self.get(name)
+            if name in stored:
+                return resource_version(seen) >= stored[name]
+            return gone(seen) or resource_version(seen) > resource_version(listing)
+
+        names = [*stored, *self.history]
+        self.until("the watch of Pods catches up", lambda: all(map(is_current, names)))
 
     def look(self, label: str) -> Object:
         pods = {}
@@ -237,6 +254,7 @@ class Stage:
 
     def note_leftovers(self) -> list[str]:
         def left() -> list[str]:
+            self.await_watch()
             pods = [version for versions in list(self.history.values()) for version in versions]
             return self.traces.left_by(pods) + [f"Pod {name}" for name in list(self.history) if not gone(self.get(name))]
 
