@@ -95,8 +95,13 @@ def play(scenario: Scenario, stage: Stage, slots: threading.Semaphore, store: re
         if scenario.fault:
             stage.occurrence.withdraw(scenario.name)
         stage.delete_pods()
-    if not failure and (left := stage.note_leftovers()) and stage.node.side == "kubelet":
-        failure = f"expected: nothing is left, but: {', '.join(left)}"
+    try:
+        if not failure and (left := stage.note_leftovers()) and stage.node.side == "kubelet":
+            failure = f"expected: nothing is left, but: {', '.join(left)}"
+    except Exception as error:
+        # Without a saved result, the recording of an earlier run would be compared.
+        failure = describe(error)
+        log(f"{stage.node.side}: {scenario.name}: {failure}")
     store.save(stage.node.side, scenario, snapshot.without(stage.racy, stage.facts), failure)
 
 
