@@ -236,7 +236,7 @@ chart: setup-run setup-tools setup-addons build ## Run the store's image and Hel
 corpus: setup-run setup-tools build ## Apply sets of public manifests and delete them again (CORPUS=/folder)
 	scripts/corpus $(CORPUS)
 
-benchmarks: setup-run setup-tools link ## Measure a package and write docs/reference/benchmarks.md, in one to two hours or more (PACKAGE=FILE, ONLY=store,api); needs root and Go
+benchmarks: setup-run setup-tools link ## Measure a package and write docs/reference/benchmarks.md, which takes hours (PACKAGE=FILE, ONLY=store,api); needs root and Go
 	tools/bench/suite/run "$(or $(PACKAGE),$(DEB))" --only "$(ONLY)" $(if $(LOAD),--load "$(LOAD)") $(if $(QUICK),--quick)
 
 bench: setup-run setup-tools build ## Benchmark 500 simulated nodes with 5,000 pods, real pod startup, and idle resource use

@@ -28,7 +28,7 @@ class Settings:
     latency_seconds: int = 20
     rest_seconds: int = 60
     # Nodes, pods, and the expected minutes.
-    clusters: tuple[tuple[int, int, float], ...] = ((10, 100, 1.5), (100, 1000, 2), (1000, 10_000, 4.5), (5000, 50_000, 35))
+    clusters: tuple[tuple[int, int, float], ...] = ((10, 100, 1.5), (100, 1000, 2), (1000, 10_000, 4.5), (5000, 50_000, 90))
 
 
 # Only to try the commands.
